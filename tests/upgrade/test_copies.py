@@ -42,28 +42,23 @@ def files_in(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.glob("[!.]*")}
 
 
-@pytest.mark.parametrize("is_sender_old", [True, False], ids=["old sender", "new sender"])
-def test_cp_fills_and_updates_old_and_new_hosts(
-    tmp_path: Path, release: tuple[str, ...], is_sender_old: bool
-) -> None:
-    sender, model = release if is_sender_old else TODAY, tmp_path / "model"
+def test_cp_updates_what_a_release_has_copied(tmp_path: Path, release: tuple[str, ...]) -> None:
+    model = tmp_path / "model"
     model.mkdir()
     (model / "weights").write_bytes(FIRST)
     (model / "dropped").write_text("only in the first version")
-    done = cp(tmp_path, sender, (release, TODAY), "--pack", "always")
+    done = cp(tmp_path, release, (release,))
     assert done.code == 0, done.out
-    for host in ("host0", "host1"):
-        assert files_in(tmp_path / host / "to/model") == files_in(model)
-        (tmp_path / host / "to/model/results").write_text("mine")
+    (tmp_path / "host0/to/model/results").write_text("mine")
 
     (model / "weights").write_bytes(SECOND)
     (model / "dropped").unlink()
-    done = cp(
-        tmp_path, sender, (TODAY, release), "--pack", "always"
-    )  # each finds the other's files
+    for sender, host in ((release, TODAY), (TODAY, release)):
+        done = cp(tmp_path, sender, (host,))
+        assert done.code == 8 and "another version than on the sending machine" in done.out
+    done = cp(tmp_path, TODAY, (TODAY,))
     assert done.code == 0, done.out
-    for host in ("host0", "host1"):
-        assert files_in(tmp_path / host / "to/model") == {"weights": SECOND, "results": b"mine"}
+    assert files_in(tmp_path / "host0/to/model") == {"weights": SECOND, "results": b"mine"}
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["TLS", "no TLS"])

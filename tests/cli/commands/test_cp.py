@@ -280,7 +280,7 @@ def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> 
 
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
-read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":4}'; read order
+read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":5}'; read order
 echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
 '"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end

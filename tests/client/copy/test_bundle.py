@@ -181,7 +181,7 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     assert events_in(done, "brought")[0]["hosts"] == 2
     check_only_the_files(old, broken, foreign, own, odd)
     warnings = "\n".join(event["message"] for event in events_in(done, "warning"))
-    assert "strew on broken does not start" in warnings and "is older" not in warnings
+    assert "strew on broken does not start" in warnings
     assert re.search("foreign, odd: all went through its login.*runs Linux s390x", warnings)
 
 

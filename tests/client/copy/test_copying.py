@@ -13,7 +13,7 @@ import pytest
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
 from strew.client.copy.messages import ORDER_BYTES_MAX
-from strew.client.copy.order import Order
+from strew.client.copy.order import REVISION, Order
 from strew.client.copy.roster import UNSHARED
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
@@ -35,7 +35,7 @@ from tests.client.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
 
-READY = {"type": "ready", "merges": True, "revision": 4}
+READY = {"type": "ready", "revision": REVISION}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
 SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
 
@@ -160,7 +160,7 @@ async def test_each_host_that_fails_is_named_with_its_reason(hosts):
         "full": [READY, {"type": "error", "code": "disk", "message": "no room", "hint": "free"}],
         "old": [{"type": "error", "code": "usage", "message": "unknown command 'cp'"}],
         "odd": [READY, {"type": "fetched"}],
-        "before --delete": [{"type": "ready"}],
+        "other version": [{"type": "ready", "revision": REVISION - 1}],
     }
     async with hosts.copying([*failures, "good"], rules=MergeRules(deletes="all")) as task:
         await hosts["good"].order()
@@ -174,28 +174,9 @@ async def test_each_host_that_fails_is_named_with_its_reason(hosts):
     assert [host["message"] for host in others] == [
         "strew there is too old",
         "cannot read its answer: Object missing required field `artifact`",
-        "strew there is too old for --delete",
+        "strew there is another version than on the sending machine",
     ]
-    assert len(hosts.out.all("failed")) == 4 and not hosts["before --delete"].received
-
-
-@pytest.mark.parametrize(
-    ("fields", "flag"),
-    [
-        ({"is_exact": True}, "-T"),
-        ({"replace": True}, "--replace"),
-        ({"shell": Shell(Ssh(None), is_sudo=True)}, "--sudo"),
-        (
-            {"share": Share(push=Push(source="m", kept=KeptAttributes(owners=True)))},
-            "--keep-owners",
-        ),
-        ({"replace": True, "rules": MergeRules(deletes="all")}, ""),
-    ],
-)
-def test_flags_that_a_released_host_would_not_carry_out(fields, flag):
-    plain = {"share": Share(push=Push(source="m")), "shell": Shell(Ssh(None))}
-    request = Copy(hosts=("a",), folder="/there", **plain | fields)
-    assert (request.flag_beyond(1), request.flag_beyond(2)) == (flag, "")
+    assert len(hosts.out.all("failed")) == 4 and not hosts["other version"].received
 
 
 async def test_a_dry_run_shows_no_progress_of_a_copy(hosts):

@@ -16,7 +16,7 @@ import pytest
 
 import strew
 from strew.client.copy.messages import HostAddresses, Introduction
-from strew.client.copy.order import Order
+from strew.client.copy.order import REVISION, Order
 from strew.client.copy.receiver import receive
 from strew.client.copy.source import Source, stamp_of
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
@@ -25,7 +25,7 @@ from strew.client.share import own_address, shared
 from strew.client.share_request import Share
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import StrewError, UsageError
+from strew.errors import ProtocolError, StrewError, UsageError
 from strew.settings.config import load
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge.rules import MergeRules
@@ -97,7 +97,7 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     async with sharing() as order:
         async with host_with(order("new/folder", port=port)) as (out, task):
             result = await out.first("fetched", task)
-            assert out.events[0] == {"type": "ready", "merges": True, "revision": 4}
+            assert out.events[0] == {"type": "ready", "revision": REVISION}
             assert result["path"] == f"{os.getcwd()}/new/folder/src"
             ticket = order.offer.ticket
             await strew.aio.get(msgspec.structs.replace(ticket, port=port).text, "from the host")
@@ -150,7 +150,9 @@ async def test_a_host_without_an_order_ends_and_one_with_a_damaged_order_says_so
         pass
     assert [event["type"] for event in out.events] == ["ready"]
     with pytest.raises(UsageError, match="cannot read the order"):
-        await fetched(b'{"ticket": 1}\n')
+        await fetched(b'{"ticket": 1, "revision": %d}\n' % REVISION)
+    with pytest.raises(ProtocolError, match="another version than on the sending machine"):
+        await fetched(b'{"ticket": "", "folder": ""}\n')
 
 
 # --- hosts that cannot connect to the sender -----------------------------------------------------

@@ -1,7 +1,5 @@
 """What the user of `strew cp` reads about its hosts."""
 
-import pytest
-
 from strew.client.copy.results import Sent, report, warn_of
 from strew.client.copy.roster import Host, Hosts
 from strew.client.get.downloaded import Downloaded
@@ -61,13 +59,6 @@ def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
     assert dry_run_lines("/to", merged) == [
         "/to: would add 1 file, replace 2 files, adjust 3 files, keep aside 4 files, in one step"
     ]
-
-
-@pytest.mark.parametrize("ready", [{}, {"merges": True}, *({"revision": n} for n in (2, 3, 4))])
-def test_the_user_is_warned_of_an_older_host(ready):
-    host = copied("a")
-    host.greet(ready, lambda revision: "")
-    assert ["is older" in each for each in host.notes] == [True] * (ready != {"revision": 4})
 
 
 def test_one_cause_on_many_hosts_is_one_message(tmp_path):

@@ -241,7 +241,7 @@ def test_a_file_of_the_same_size_and_published_time_is_kept_also_after_a_peer_as
     )
     with monkeypatch.context() as patched:
         if not has_inodes:
-            patched.setattr(mark, "_root_stamp", lambda status: 0)
+            patched.setattr(mark.Mark, "_root_stamp", lambda self, status: 0)
         site = fetch(store, origin, first, into / "site")
     (site / "new").write_text("colour = 9\n")
     os.utime(site / "new", ns=(when, when))

@@ -25,9 +25,9 @@ from strew.client.copy.login.feeding import Feeder, Feeders
 from strew.client.copy.logins import Logins
 from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction
 from strew.client.copy.offer import Offer
-from strew.client.copy.order import Order
+from strew.client.copy.order import REVISION, Order, other_revision
 from strew.client.copy.results import Sent, report, warn_of
-from strew.client.copy.roster import UNSHARED, Host, Hosts, revision_in
+from strew.client.copy.roster import UNSHARED, Host, Hosts
 from strew.client.copy.shells import Session, Shell
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.deadlines import Deadline
@@ -70,22 +70,6 @@ class Copy:
     rules: MergeRules = MERGING
     is_exact: bool = False
     """Whether `folder` is the path of the copy itself."""
-
-    def flag_beyond(self, revision: int) -> str:
-        """A flag that was given, and that a host of this revision (strew.client.copy.order)
-        would not carry out; empty if there is none."""
-        if revision < 4 and self.share.push.kept.archive:
-            return "-a"
-        if revision < 1 and self.rules.flag:
-            return self.rules.flag
-        given = {
-            "-T": self.is_exact,
-            "--keep-owners": self.share.push.kept.owners,
-            "--sudo": self.shell.is_sudo,
-            # with it, revision 1 deletes what has left the source
-            "--replace": self.replace and revision == 1 and not self.rules.flag,
-        }
-        return next(filter(given.get, given), "") if revision < 2 else ""
 
 
 async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
@@ -216,6 +200,8 @@ class _Copying:
             stack.callback(self._introductions.on_left, host)
             while True:
                 match event := await session.event():
+                    case {"type": "ready"} if event.get("revision") != REVISION:
+                        raise other_revision()
                     case {"type": "ready", "has_node": False} if host.needs_node:
                         session.send(b"\n")
                     case {"type": "ready", "has_node": False}:
@@ -230,10 +216,8 @@ class _Copying:
                         reason = event.get("message") or session.last_words()
                         raise _WithoutNode(f"a node does not start there: {reason}")
                     case {"type": "ready"}:
-                        has_node = True
-                        host.greet(event, self._request.flag_beyond)
-                        host.needs_node, revision = True, revision_in(event)
-                        tasks.start(self._answering(partial(self._send_ticket, revision), session))
+                        has_node = host.needs_node = True
+                        tasks.start(self._answering(self._send_ticket, session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
                     case {"type": "cut-off"}:
@@ -269,11 +253,7 @@ class _Copying:
         session.send(await self._order(has_node=False))
         await feeder.run()
 
-    async def _send_ticket(self, revision: int, session: Session) -> None:
-        if revision < 4 and (await self._offer.answers()).spared:
-            raise ProtocolError(
-                "strew there is too old for a source whose files change", hint="update it there"
-            )
+    async def _send_ticket(self, session: Session) -> None:
         order = await self._order(has_node=True)
         await self._logins.until_brought()
         self._offer.is_sending = True

@@ -12,7 +12,7 @@ from strew.client.copy.bundle.bringing import Bringing, UnfitError
 from strew.client.copy.login import code
 from strew.client.copy.order import REVISION
 from strew.client.copy.questions import Questions
-from strew.client.copy.roster import Host, revision_in
+from strew.client.copy.roster import Host
 from strew.client.copy.shells import (
     LOOK_EVERY_S,
     SAY_BARE,
@@ -80,7 +80,7 @@ class Logins:
                 event = {"type": "error", "message": error.message}
             is_bare = event.get("type") == "bare"
             # a wrong setting on the host would stop the bundle too
-            if is_bare or revision_in(event) >= REVISION or _is_about_settings(event):
+            if is_bare or event.get("revision") == REVISION or _is_about_settings(event):
                 stack.push_async_exit(first.pop_all())
                 if is_bare:
                     await self._start_bare(host, session)
@@ -92,23 +92,15 @@ class Logins:
         return await self._pass_over(host, stack, fault)
 
     async def _pass_over(self, host: Host, stack: AsyncExitStack, fault: str) -> Session:
-        """Bring strew to a host whose own does not start for a `fault`, or else is older. An older
-        one is still used if the host cannot run the bundle."""
-        async with AsyncExitStack() as second:
-            session = await self._session(host, SAY_BARE, second)
-            try:
-                if (event := await session.event()).get("type") != "bare":
-                    session.unread(event)  # a forced command, which starts strew by itself
-                else:
-                    await self._start_bare(host, session)
-                    if fault:
-                        self._broken.setdefault(fault, []).append(host.name)
-                stack.push_async_exit(second.pop_all())
-                return session
-            except ConfigurationError:
-                if fault:
-                    raise
-        return await self._session(host, self._shell.script(), stack)
+        """Bring strew to a host whose own does not start for a `fault`, or is another version."""
+        session = await self._session(host, SAY_BARE, stack)
+        if (event := await session.event()).get("type") != "bare":
+            session.unread(event)  # a forced command, which starts strew by itself
+        else:
+            await self._start_bare(host, session)
+            if fault:
+                self._broken.setdefault(fault, []).append(host.name)
+        return session
 
     async def _start_bare(self, host: Host, session: Session) -> None:
         host.lacks_bundle = await code.start(session, next(self._bare_hosts))

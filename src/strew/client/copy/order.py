@@ -11,19 +11,25 @@ from typing import Any, Final, TypeVar
 
 from strew.client.copy.source import Source
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import DeniedError, UsageError
+from strew.errors import DeniedError, ProtocolError, UsageError
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.merge.target_paths import as_path_errors, require_replaceable
 from strew.store.system.identity import Identity
 from strew.store.system.owners import user_name
 from strew.store.system.textfile import expanded
 
-REVISION: Final = 4
-"""The revision of `Order`, as the event `ready` tells it. A host ignores the fields that it does
-not know, so a field that changes what a host does needs a new revision. The event of revision 1 has
-only `merges`, and that of revision 0 has neither."""
+REVISION: Final = 5
+"""The revision of all that passes between the sender and a host. Both must have the same."""
 
 _T = TypeVar("_T")
+
+
+def other_revision() -> ProtocolError:
+    """The error of a host whose strew does not fit that of the sender."""
+    return ProtocolError(
+        "strew there is another version than on the sending machine",
+        hint="install the same version on both, or leave --remote-strew out",
+    )
 
 
 @dataclass(frozen=True)
@@ -51,12 +57,15 @@ class Order:
     name: bytes = b""
     is_tree: bool = False
     """With `name`, it lets a host list its target before there is a manifest."""
+    revision: int = REVISION
 
     @classmethod
     def read(cls, line: bytes) -> Order:
-        """Raises UsageError if the line is damaged."""
+        """Raises UsageError if the line is damaged, and ProtocolError for another revision."""
         try:
-            return _decoded(cls, json.loads(line))
+            if (given := json.loads(line)).get("revision") != REVISION:
+                raise other_revision()
+            return _decoded(cls, given)
         except (AttributeError, TypeError, ValueError):
             raise UsageError(
                 "cannot read the order of 'strew cp'", hint="install the same version on all hosts"

@@ -59,7 +59,7 @@ async def receive(settings: Settings, out: Listener, line: bytes = b"") -> None:
         try:
             async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:
                 if not line:
-                    out.event("ready", merges=True, revision=REVISION)
+                    out.event("ready", revision=REVISION)
                 saying = tasks.submit(_say_alive(out))
                 if line := line or await reader.readline():
                     joining = Joining(tunnel, out)

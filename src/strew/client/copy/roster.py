@@ -1,7 +1,7 @@
 """The hosts that a copy waits for, and what the sender knows of each."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -12,7 +12,7 @@ from strew.client.fleet.waiting import Awaited, KeyedRoster
 from strew.client.get.downloaded import Downloaded
 from strew.client.output.listener import TransferState
 from strew.client.output.text import counted, first_few
-from strew.errors import ProtocolError, StrewError
+from strew.errors import StrewError
 
 HOSTS_NAMED: Final = 5
 
@@ -20,24 +20,6 @@ UNSHARED: Final = (
     "no connection to the other hosts, so this machine sent all that it needed (open a port "
     "between the hosts for TCP and UDP, and give --listen :PORT)"
 )
-
-_OLDER: Final = (
-    "strew there is older: it moves a folder aside that it did not install, and deletes without a "
-    "count (update it there)",
-    "strew there is older: it may delete files that have left the source if an earlier copy spared "
-    "them, as with --no-delete (update it there)",
-    "strew there is older: it overwrites the file behind a link at the target, and does not check "
-    "--exclude before it deletes (update it there)",
-    "strew there is older: it may replace a whole folder, and with it the ACLs and the working "
-    "folder of a job (update it there)",
-)
-"""The warnings about a host with an older strew, by its revision."""
-
-
-def revision_in(ready: Mapping[str, Any]) -> int:
-    """The revision that a host's event `ready` names; see strew.client.copy.order.REVISION."""
-    revision = ready.get("revision")
-    return revision if isinstance(revision, int) else int(bool(ready.get("merges")))
 
 
 @dataclass(slots=True, eq=False)
@@ -79,14 +61,6 @@ class Host(Awaited):
         outcome = self.outcome
         return self.has_met is False and outcome is not None and outcome.from_origin_ratio > 0.9
 
-    def greet(self, ready: Mapping[str, Any], flag_beyond: Callable[[int], str]) -> None:
-        """Take the first event of strew there. `flag_beyond` names a given flag that a revision
-        would not carry out. Raises ProtocolError if there is one."""
-        revision = revision_in(ready)
-        if flag := flag_beyond(revision):
-            raise ProtocolError(f"strew there is too old for {flag}", hint="update it there")
-        self.notes = tuple(dict.fromkeys((*self.notes, *_OLDER[revision : revision + 1])))
-
     def start_again(self) -> None:
         """Forget an attempt that the sender has ended."""
         self.needs_node, self.has_met, self.told_of = False, None, []
@@ -103,7 +77,6 @@ class Host(Awaited):
         if isinstance(result, StrewError):
             self.has_failed, self.code = True, result.code
             self.why, self.remedy = result.message, result.hint
-            self.notes = tuple(note for note in self.notes if note not in _OLDER)
         else:
             self.is_done, self.outcome = True, result
             self.notes += result.notes

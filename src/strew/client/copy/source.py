@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import dataclass
-from hashlib import blake2b
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -64,7 +64,7 @@ class Source:
 
 def stamp_of(root: Path, version: Version) -> bytes:
     """A hash of the lengths and times of the files. Some mounts show only whole seconds."""
-    stamp = blake2b(digest_size=16)
+    stamp = sha256()
     for entry in version.entries:
         if entry.kind == "file":
             with suppress(OSError):
@@ -73,4 +73,4 @@ def stamp_of(root: Path, version: Version) -> bytes:
                 )
                 stamp.update(b"%d %d" % (status.st_size, int(status.st_mtime)))
             stamp.update(b"\n")
-    return stamp.digest()
+    return stamp.digest()[:16]

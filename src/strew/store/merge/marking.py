@@ -57,7 +57,8 @@ def _amended(staying: Mark, changes: ChangeSet) -> Mark | None:
     more than it should, as after a user's edit: a file must not pass for unchanged if its earlier
     version comes back."""
     survey, old = changes.survey, changes.survey.mark
-    if changes.is_one_step or not old or old.needs_inodes != staying.needs_inodes:
+    is_alike = (old.header, old.needs_inodes) == (staying.header, staying.needs_inodes)
+    if changes.is_one_step or not old or not is_alike:
         return None
     others, changed = staying.copy(), {*indexes_of(0, survey.is_known), *changes.actions}
     _add(others, changes, ((index, survey.version.entries[index]) for index in sorted(changed)))

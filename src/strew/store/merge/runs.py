@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable, Iterator
-from hashlib import blake2b
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -27,12 +27,12 @@ class Run(NamedTuple):
     @classmethod
     def of(cls, start: int, folder: str, names: list[str]) -> Run:
         text = "\0".join([folder, *names]).encode("utf-8", "surrogateescape")
-        return cls(start, start + len(names), blake2b(text, digest_size=16).digest())
+        return cls(start, start + len(names), sha256(text).digest())
 
     def digest(self, signatures: array[int], is_own: int) -> bytes:
         """The digest of files with these signatures, which are all strew's, or all a user's."""
         text = self.paths + bytes([is_own]) + signatures.tobytes()
-        return blake2b(text, digest_size=DIGEST_BYTES).digest()
+        return sha256(text).digest()[:DIGEST_BYTES]
 
 
 def in_runs(entries: Iterable[Entry]) -> Iterator[tuple[str, list[str], list[Entry]]]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import os
 from dataclasses import dataclass, replace
-from hashlib import blake2b
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
@@ -41,7 +41,7 @@ class Identity:
 
     def with_hashed_path(self) -> Identity:
         """The same identity, for those who need not learn the path."""
-        return replace(self, path=blake2b(self.path, digest_size=16).digest())
+        return replace(self, path=sha256(self.path).digest()[:16])
 
     def is_at(self, path: Path) -> bool:
         """Whether this machine has the same file or folder at a path. Raises DiskError if the disk

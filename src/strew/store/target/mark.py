@@ -24,15 +24,16 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import hashlib
 import itertools
 import os
 import stat
 import sys
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from hashlib import blake2b
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strew.store.system.folders import (
     NO_ATTRIBUTE,
@@ -53,8 +54,13 @@ if TYPE_CHECKING:
 
 ATTRIBUTE = "user.strew"
 
-_HASH = blake2b(digest_size=8)
-_HEADER = b"strew\x01"
+_HEADER = b"strew\x02"
+_HASHES: dict[bytes, Callable[[bytes], Any]] = {_HEADER: hashlib.sha256}
+"""The hash function of each format, by its header. An update writes the current format."""
+with contextlib.suppress(TypeError, ValueError):  # FIPS mode has no BLAKE2, and so no such marks
+    hashlib.blake2b(digest_size=8)
+    _HASHES[b"strew\x01"] = partial(hashlib.blake2b, digest_size=8)
+
 _MARK_BYTES_MAX = 64 << 20
 """The size limit of a mark. Two million entries take 16 to 48 MB."""
 
@@ -112,9 +118,10 @@ class Mark:
     """The entries that strew installed. An empty mark means: found at its path, not installed by
     strew, so nothing may be deleted."""
 
-    __slots__ = ("_accepted", "_is_sorted", "_stamps", "needs_inodes", "record")
+    __slots__ = ("_accepted", "_is_sorted", "_stamps", "header", "needs_inodes", "record")
 
     def __init__(self, stamps: Iterable[int] = (), *, needs_inodes: bool = False) -> None:
+        self.header = _HEADER
         self.needs_inodes = needs_inodes
         """Whether files are compared by their inodes, too."""
         # A set would take eight times as much memory: trees have millions of files.
@@ -129,8 +136,10 @@ class Mark:
         """The mark of an artifact with these file signatures. With `have`, without files that lack
         chunks of it or have another length."""
         has_times = manifest.root.time_ns is not None
-        stamps = array("Q", [_stamp("root", ""), _stamp("name", manifest.name)])
-        stamps.extend((_stamp("artifact", ""), _stamp("artifact", manifest.id)))
+        mark = cls(needs_inodes=has_times)
+        stamps = mark._stamps
+        stamps.extend((mark._stamp("root", ""), mark._stamp("name", manifest.name)))
+        stamps.extend((mark._stamp("artifact", ""), mark._stamp("artifact", manifest.id)))
         columns = (signatures[word::SIGNATURE_WORDS] for word in range(SIGNATURE_WORDS))
         rows = zip(itertools.count(), manifest.entries, *columns)
         for index, entry, time_ns, inode, size_bytes in rows:
@@ -142,12 +151,12 @@ class Mark:
                 ):
                     continue
                 path = entry.path if manifest.is_tree else ""
-                stamps.append(_file_stamp(path, size_bytes, time_ns))
+                stamps.append(mark._file_stamp(path, size_bytes, time_ns))
                 if has_times:
-                    stamps.append(_file_stamp(path, size_bytes, time_ns, inode))
+                    stamps.append(mark._file_stamp(path, size_bytes, time_ns, inode))
             else:
-                stamps.append(_stamp(entry.kind, entry.path, entry.target))
-        return cls(stamps, needs_inodes=has_times)
+                stamps.append(mark._stamp(entry.kind, entry.path, entry.target))
+        return mark
 
     def __bool__(self) -> bool:
         return bool(self._stamps or self._accepted)
@@ -170,6 +179,7 @@ class Mark:
     def copy(self) -> Mark:
         """A mark with the same entries, and without a record."""
         mark = Mark(needs_inodes=self.needs_inodes)
+        mark.header = self.header
         mark._stamps, mark._accepted = self._stamps, self._accepted.copy()
         return mark
 
@@ -189,34 +199,36 @@ class Mark:
         """Whether a file that had this many bytes was not written to since, whatever its length is
         now: disks cut files off, and set no time."""
         inode = status.st_ino if self.needs_inodes else 0
-        return self._has(_file_stamp(path, size_bytes, status.st_mtime_ns & WORD, inode))
+        return self._has(self._file_stamp(path, size_bytes, status.st_mtime_ns & WORD, inode))
 
     def has_published_time(self, path: str, size_bytes: int, time_ns: int) -> bool:
         """Whether the mark has a file of this length and published time, whatever its inode."""
-        return self._has(_file_stamp(path, size_bytes, time_ns & WORD))
+        return self._has(self._file_stamp(path, size_bytes, time_ns & WORD))
 
     def has_link(self, path: str, target: str) -> bool:
         """Whether strew put a link there that leads to `target`."""
-        return self._has(_stamp("link", path, target))
+        return self._has(self._stamp("link", path, target))
 
     def has_folder(self, path: str) -> bool:
         """Whether strew put a folder there."""
-        return self._has(_stamp("dir", path))
+        return self._has(self._stamp("dir", path))
 
     def has_root(self) -> bool:
         """Whether strew created the file or folder itself."""
-        return self._has(_stamp("root", ""))
+        return self._has(self._stamp("root", ""))
 
     def is_of(self, artifact: str) -> bool | None:
         """Whether this is the artifact that strew installed. None if the mark does not tell."""
         return (
-            self._has(_stamp("artifact", artifact)) if self._has(_stamp("artifact", "")) else None
+            self._has(self._stamp("artifact", artifact))
+            if self._has(self._stamp("artifact", ""))
+            else None
         )
 
     def came_by(self, name_digest: str, path: str) -> bool:
         """Whether a file or link of strew's was installed for a version of this name."""
         is_same_name = bool(name_digest) and name_digest == self.record.installed_by
-        return is_same_name and not self._has(_stamp("foreign", path))
+        return is_same_name and not self._has(self._stamp("foreign", path))
 
     def knows_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a regular file is as strew left it, whoever put it there."""
@@ -225,46 +237,63 @@ class Mark:
 
     def is_own(self, path: str, time_ns: int, inode: int, size_bytes: int) -> bool | None:
         """Whether strew put a regular file there, or found it; None if it is unknown or changed."""
-        stamp = _file_stamp(path, size_bytes, time_ns & WORD, self.needs_inodes and inode)
+        stamp = self._file_stamp(path, size_bytes, time_ns & WORD, self.needs_inodes and inode)
         if stamp in self._accepted or self._is_written(stamp):
             return True
-        return False if self._has(_found_stamp(path, time_ns, inode, size_bytes)) else None
+        return False if self._has(self._found_stamp(path, time_ns, inode, size_bytes)) else None
 
     def knows_folder(self, path: str) -> bool:
         """Whether an artifact had this folder, whoever created it."""
-        return self.has_folder(path) or self._has(_stamp("found", path))
+        return self.has_folder(path) or self._has(self._stamp("found", path))
 
     def add_link(self, path: str, target: str) -> None:
         """Add a link of strew's."""
-        self._accepted.add(_stamp("link", path, target))
+        self._accepted.add(self._stamp("link", path, target))
 
     def add_file(self, path: str, signature: Sequence[int], *, is_own: bool = True) -> None:
         """Add a file of strew's, or a user's file that has the content of the artifact."""
         time_ns, inode, size_bytes = signature
         if not is_own:
-            self._accepted.add(_found_stamp(path, time_ns, inode, size_bytes))
+            self._accepted.add(self._found_stamp(path, time_ns, inode, size_bytes))
             return
-        self._accepted.add(_file_stamp(path, size_bytes, time_ns))
+        self._accepted.add(self._file_stamp(path, size_bytes, time_ns))
         if self.needs_inodes:
-            self._accepted.add(_file_stamp(path, size_bytes, time_ns, inode))
+            self._accepted.add(self._file_stamp(path, size_bytes, time_ns, inode))
 
     def add_foreign(self, path: str) -> None:
         """Note that a file or link of strew's did not come by the name in the record."""
-        self._accepted.add(_stamp("foreign", path))
+        self._accepted.add(self._stamp("foreign", path))
 
     def add_folder(self, path: str, *, is_own: bool) -> None:
         """Add a folder that strew has created, or found."""
-        self._accepted.add(_stamp("dir" if is_own else "found", path))
+        self._accepted.add(self._stamp("dir" if is_own else "found", path))
 
     def add_root(self, name: str) -> None:
         """Add the file or folder itself, which was published with this name."""
-        self._accepted |= {_stamp("root", ""), _stamp("name", name)}
+        self._accepted |= {self._stamp("root", ""), self._stamp("name", name)}
 
     def accept(self, path: str, status: os.stat_result) -> None:
         """Take a file for ours although its time changed: its content did not."""
         for inode in (0, status.st_ino):
             time_ns = status.st_mtime_ns & WORD
-            self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
+            self._accepted.add(self._file_stamp(path, status.st_size, time_ns, inode))
+
+    def _root_stamp(self, status: os.stat_result) -> int:
+        """The stamp of the root, which only marks with inodes have. A copy of the root has the
+        mark, but another inode."""
+        return self._stamp("root", "", str(status.st_ino))
+
+    def _file_stamp(self, path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
+        """The stamp of a file. `inode` is 0 if the mark has no inodes."""
+        more = f"{size_bytes}/{mtime_ns}/{inode}" if inode else f"{size_bytes}/{mtime_ns}"
+        return self._stamp("file", path, more)
+
+    def _found_stamp(self, path: str, time_ns: int, inode: int, size_bytes: int) -> int:
+        return self._stamp("found", path, f"{size_bytes}/{time_ns & WORD}/{inode}")
+
+    def _stamp(self, kind: str, path: str, more: str = "") -> int:
+        text = f"{kind}\0{path}\0{more}".encode("utf-8", "surrogateescape")
+        return int.from_bytes(_HASHES[self.header](text).digest()[:8], "little")
 
     def _has(self, stamp: int) -> bool:
         return stamp in self._accepted or self._is_written(stamp)
@@ -280,21 +309,21 @@ class Mark:
         OSError if the mark cannot be written."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         words, added = self._stamps[:], list(self._accepted)
-        if self.needs_inodes and _root_stamp(status) not in self._accepted:
-            added.append(_root_stamp(status))
+        if self.needs_inodes and self._root_stamp(status) not in self._accepted:
+            added.append(self._root_stamp(status))
         words.fromlist(list(itertools.filterfalse(self._is_written, added)) if words else added)
         if sys.byteorder == "big":
             words.byteswap()
         record = self.record
         short = record._replace(manifest=b"", runs=b"")
-        content = _HEADER + words.tobytes() + _encoded(record)
+        content = self.header + words.tobytes() + _encoded(record)
         beside = hidden.of_inode(target_name, status.st_ino, hidden.MARK)
         if _set_attribute(folder_fd, name, status, content):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(beside, dir_fd=folder_fd)
             return
         if record != short:  # the attribute goes with a folder that is moved
-            without_manifest = _HEADER + words.tobytes() + _encoded(short)
+            without_manifest = self.header + words.tobytes() + _encoded(short)
             _set_attribute(folder_fd, name, status, without_manifest)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
         new = hidden.of_inode("..", status.st_ino, hidden.MARK)  # no target has this name
@@ -326,7 +355,8 @@ class Mark:
             content = _read_file(folder_fd, beside) or _get_attribute(fd)
         finally:
             os.close(fd)
-        if not content.startswith(_HEADER) or (len(content) - len(_HEADER)) % 8:
+        header = content[: len(_HEADER)]
+        if header not in _HASHES or (len(content) - len(_HEADER)) % 8:
             return None
         content, record = _split(content)
         words = array("Q")
@@ -334,8 +364,8 @@ class Mark:
         if sys.byteorder == "big":
             words.byteswap()
         mark = cls(words)
-        mark.record = record
-        mark.needs_inodes = _root_stamp(status) in words
+        mark.header, mark.record = header, record
+        mark.needs_inodes = mark._root_stamp(status) in words
         return mark
 
 
@@ -456,25 +486,3 @@ def _read_file(folder_fd: int, name: str) -> bytes:
 
 def _is_whole(manifest: Manifest, entry_index: int, have: Bitfield) -> bool:
     return have.complete or all(index in have for index in manifest.chunks_of_file(entry_index))
-
-
-def _root_stamp(status: os.stat_result) -> int:
-    """The stamp of the root, which only marks with inodes have. A copy of the root has the mark,
-    but another inode."""
-    return _stamp("root", "", str(status.st_ino))
-
-
-def _file_stamp(path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
-    """The stamp of a file. `inode` is 0 if the mark has no inodes."""
-    more = f"{size_bytes}/{mtime_ns}/{inode}" if inode else f"{size_bytes}/{mtime_ns}"
-    return _stamp("file", path, more)
-
-
-def _found_stamp(path: str, time_ns: int, inode: int, size_bytes: int) -> int:
-    return _stamp("found", path, f"{size_bytes}/{time_ns & WORD}/{inode}")
-
-
-def _stamp(kind: str, path: str, more: str = "") -> int:
-    state = _HASH.copy()
-    state.update(f"{kind}\0{path}\0{more}".encode("utf-8", "surrogateescape"))
-    return int.from_bytes(state.digest(), "little")

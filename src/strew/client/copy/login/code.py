@@ -43,7 +43,7 @@ import __future__, gc, marshal, os, sys
 from importlib import machinery, util
 gc.disable()
 try:
-    import _blake2, _ctypes, zlib
+    import _ctypes, _hashlib, zlib
     assert sys.platform == "linux"
 except (ImportError, AssertionError):
     sys.exit({_NEEDS_BUNDLE})

@@ -16,7 +16,7 @@ node, and gets an order with a ticket. An empty line in place of the first order
 
 import struct
 from collections.abc import Iterable, Iterator
-from hashlib import blake2b
+from hashlib import sha256
 from typing import Final
 
 ANSWER, MANIFEST_WANTED, DATA, PACKED, NODE = range(5)
@@ -37,7 +37,7 @@ def frame(kind: int, data: bytes = b"") -> bytes:
 
 
 def digest(data: bytes) -> bytes:
-    return blake2b(data, digest_size=DIGEST_BYTES).digest()
+    return sha256(data).digest()[:DIGEST_BYTES]
 
 
 def blocks_of(ranges: Iterable[Range]) -> Iterator[Range]:

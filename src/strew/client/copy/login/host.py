@@ -47,7 +47,7 @@ def serve(load_limits: Callable[[], Limits] | None) -> int | bytes:
     ]
     try:
         with channel.beating():
-            channel.say("ready", merges=True, revision=REVISION, has_node=False)
+            channel.say("ready", revision=REVISION, has_node=False)
             line = channel.line().strip()
             if not line or (order := Order.read(line)).ticket:
                 return line
