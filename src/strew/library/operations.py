@@ -18,6 +18,7 @@ from typing import Unpack
 from strew.client.access import Access
 from strew.client.connection import Found, connected
 from strew.client.deadlines import Deadline, Reached
+from strew.client.fleet.away import Demand
 from strew.client.fleet.status import reference_in, transfer_status
 from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
 from strew.client.get.arrival import arrival, published
@@ -190,6 +191,7 @@ def push(
         exclude: Patterns of files to leave out, even if they are included.
         wait: Whether to wait until all nodes that follow the name have the version.
         expect: A number of nodes that is enough. Once they have the version, others may fail.
+            0 is like `wait`, but succeeds if no node follows the name.
         fail_if_away: Whether to fail if a machine that follows the name is away.
         stage: Whether only to put the version on the machines, for `activate`.
         background: Whether the transfer yields to other traffic between sites, and to other pushes.
@@ -213,7 +215,8 @@ def push(
         A `Pushed`. It counts nodes only with `wait` or `expect`.
 
     Raises:
-        PartialError: The version is published, but awaited nodes did not get it, or a hook failed.
+        PartialError: The version is published, but awaited nodes did not get it, a hook failed, or
+            there was no node to wait for.
         NotFoundError: The source does not exist, or the patterns select no file.
         InputChangedError: A file was modified while it was read.
         IntegrityError: The file does not have the `digest`.
@@ -264,6 +267,7 @@ def activate(
     max_failed: str | int = 0,
     rollback_on_failure: bool = False,
     force: bool = False,
+    expect: int = 1,
     fail_if_away: bool = False,
     timeout: float | None = None,
     **options: Unpack[Options],
@@ -279,6 +283,7 @@ def activate(
         max_failed: The share or number of machines of a wave that may fail.
         rollback_on_failure: Whether to activate the earlier version again if a wave fails.
         force: Whether to activate the version although a rollback has aborted its rollout.
+        expect: The fewest machines that must activate it. With 0, it may reach none.
         fail_if_away: Whether to fail if a machine that follows the name is away.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
         **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
@@ -287,8 +292,8 @@ def activate(
         An `Activated`, with the result of each wave.
 
     Raises:
-        PartialError: Too few machines have the version, or a wave failed, even if it was rolled
-            back.
+        PartialError: Too few machines have the version or have activated it, or a wave failed, even
+            if it was rolled back.
         NotFoundError: The version is not published.
         ConfigurationError: A rollback has aborted its rollout, and `force` is not set.
 
@@ -304,7 +309,7 @@ def activate(
         max_failed=parse_share(str(max_failed)),
         waves=parse_waves(waves if isinstance(waves, str) else ",".join(map(str, waves))),
         pause_s=parse_duration(pause if isinstance(pause, str) else f"{pause:f}"),
-        fail_if_away=fail_if_away,
+        demand=Demand(expect, fail_if_away),
         rollback_on_failure=rollback_on_failure,
         force=force,
     )

@@ -236,6 +236,30 @@ def test_a_machine_that_is_away_is_a_failure_on_request(
     assert done.code == code and "is away: n9, silent for 90 s" in done.err
 
 
+@each_command
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("away", [(), (Machine(9),)], ids=["nobody", "away"])
+def test_reaching_no_machine_is_a_failure_unless_none_is_expected(
+    words: tuple[str, ...], away: tuple[Machine, ...]
+) -> None:
+    done = with_releases(away=away).run(*words)
+    assert done.code == 8 and "has reached no machine" in done.err
+    assert with_releases(away=away).run(*words, "--expect", "0").code == 0
+
+
+@each_command
+def test_expecting_no_machine_still_waits_for_those_that_run(words: tuple[str, ...]) -> None:
+    tracker = with_releases({"activates_s": 20.0})
+    assert tracker.run(*words, "--expect", "0").code == 0 and tracker.now_s >= 20.0
+    assert with_releases({"activates_s": NEVER}).run(*words, "--expect", "0").code == 8
+
+
+@each_command
+def test_fewer_machines_than_expected_are_a_failure(words: tuple[str, ...]) -> None:
+    codes = [with_releases({}, {}).run(*words, f"--expect={count}").code for count in (-1, 2, 3)]
+    assert codes == [2, 0, 8]
+
+
 # --- activate and rollback -----------------------------------------------------------------------
 
 

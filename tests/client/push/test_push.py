@@ -28,18 +28,11 @@ def make(fleet: Fleet, name: str, seed: int, size_bytes: int = 300_000) -> str:
 
 
 @pytest.mark.slow
-def test_a_name_that_nobody_follows_is_a_warning(fleet: Fleet) -> None:
-    done = fleet.run("push", make(fleet, "typed.bin", 1), "ap:1", "--wait")
-    assert done.code == 0
-    assert "no node follows ap:1: check the name" in done.err
-
-
-@pytest.mark.slow
 @pytest.mark.guard("false success")
 def test_another_name_of_the_same_is_waited_for_on_its_followers(fleet: Fleet) -> None:
     file = make(fleet, "named.bin", 2)
     assert fleet.json("push", file, "app:named", "--wait")["nodes_done"] == 1
-    assert fleet.json("push", file, "ap:named", "--wait")["nodes_expected"] == 0
+    assert fleet.json("push", file, "ap:named", "--expect", "0")["nodes_expected"] == 0
     assert fleet.json("push", file, "app:again", "--wait")["nodes_done"] == 1
     rows = [row for row in fleet.json("status")["transfers"] if row["name"] == file]
     assert [(row["done"], row["total"], row["state"]) for row in rows] == [(1, 1, "done")]
@@ -53,9 +46,9 @@ def test_a_name_before_the_path_is_reported(fleet: Fleet) -> None:
 
 
 @pytest.mark.slow
-def test_expect_takes_a_positive_number(fleet: Fleet) -> None:
+def test_expect_takes_no_negative_number(fleet: Fleet) -> None:
     assert fleet.json("push", make(fleet, "one.bin", 3), "app:one", "--expect", "1")["nodes_done"]
-    assert fleet.run("push", "one.bin", "app:one", "--expect", "0").code == 2
+    assert fleet.run("push", "one.bin", "app:one", "--expect=-1").code == 2
 
 
 @pytest.mark.slow
@@ -167,7 +160,7 @@ def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
     assert failed.code == 8
     assert "1 machine that follows release:* is away: " in failed.err
     assert f"({away['address']}), silent for " in failed.err
-    assert fleet.json("push", file, "other:1", "--fail-if-away")["away"] == []
+    assert fleet.json("push", file, "other:1", "--fail-if-away", "--expect=0")["away"] == []
 
 
 @pytest.mark.slow

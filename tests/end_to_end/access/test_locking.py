@@ -95,7 +95,7 @@ class Host:
 
     def push(self, tag: int, *flags: str, size: int = 300_000, **env: str) -> Done:
         (self.home / "secret-file").write_bytes(CONTENT * 99 + os.urandom(size) + b"%d" % tag)
-        return self.run("push", "secret-file", f"secret-app:{tag}", "--wait", *flags, **env)
+        return self.run("push", "secret-file", f"secret-app:{tag}", "--expect=0", *flags, **env)
 
     def has(self, tag: int) -> bool:
         path = self.home / "in/secret-file"

@@ -119,7 +119,7 @@ def refused(done: Done, message: str) -> None:
 @pytest.mark.guard("security hole")
 def test_a_name_is_taken_back_by_whoever_may_give_it(fleet: Strict) -> None:
     path = make_file(fleet.folder / "brief.bin", 100_000)
-    fleet.result("push", str(path), "brief:1", "--wait")
+    fleet.result("push", str(path), "brief:1", "--expect", "0")
     admin = Path(fleet.env["HOME"]) / ".local/share/strew/serve" / ADMIN_FILE
     made = ("token", "new", "--token", str(admin), "--role", "publish", "--scope")
     others, own = (fleet.result(*made, scope)["token"] for scope in ("app:*", "brief:*"))

@@ -219,13 +219,14 @@ def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path
 
 
 @pytest.mark.guard("false success")
-def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> None:
+def test_a_rollback_fails_if_nobody_follows_the_name(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         for text in "12":
             path = str(write(tmp_path / "input", text))
             assert wait_for(fleet, "push", path, f"app:{text}")[0] == 0
-        code, error = wait_for(fleet, "rollback", "app")
-        assert code == 9 and "no machine follows app:current" in error["message"], error
+        code, result = wait_for(fleet, "rollback", "app")
+        assert (code, result["reference"], result["machines"]) == (8, "app:1", 0)
+        assert roll_back(fleet, "--expect", "0") == "app:1"
 
 
 @pytest.mark.guard("false success")

@@ -314,9 +314,9 @@ class Course:
     def _code(
         self, listed: list[Machine], has_failed: bool, fails_if_away: bool, tag: str = "current"
     ) -> int:
-        """Reaching none of the machines that follow the name is no success."""
+        """Reaching no machine is no success."""
         away = self._followers(tag, away=True)
-        reaches_none = (listed or away) and not self._counted(listed)
+        reaches_none = not self._counted(listed)
         misses_one = fails_if_away and _names(away) - _names(listed)
         return PARTIAL if has_failed or reaches_none or misses_one else 0
 

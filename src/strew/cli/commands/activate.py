@@ -5,6 +5,7 @@ from typing import Annotated
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     AWAY_FLAG,
+    EXPECT_FLAG,
     ClientFlags,
     ConfigFlags,
     SigningFlags,
@@ -18,6 +19,7 @@ from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.deadlines import deadline
+from strew.client.fleet.away import Demand
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import ALL, EVERY_MACHINE, NONE, parse_share, parse_waves
 from strew.content.reference import parse_name
@@ -71,6 +73,7 @@ async def activate(
     force: Annotated[
         bool, flag("--force", "Activate it although 'strew rollback' has aborted its rollout.")
     ] = False,
+    expect: Annotated[int | None, EXPECT_FLAG] = None,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
@@ -85,7 +88,7 @@ async def activate(
         max_failed=read_flag("--max-failed", max_failed, parse_share, NONE),
         waves=read_flag("--waves", waves, parse_waves, [EVERY_MACHINE]),
         pause_s=read_flag("--pause", pause, parse_duration, 0.0),
-        fail_if_away=fail_if_away,
+        demand=Demand(expect, fail_if_away),
         rollback_on_failure=rollback_on_failure,
         force=force,
     )

@@ -115,14 +115,17 @@ class WaitFlags:
     wait: Annotated[
         bool,
         flag(
-            "--wait", "Wait until all nodes that follow the name have it; exit code 8 if one fails."
+            "--wait",
+            "Wait until all nodes that follow the name have it; exit code 8 if one fails, or if "
+            "there is none.",
         ),
     ] = False
     expect: Annotated[
         int | None,
         flag(
             "--expect",
-            "Wait until this many nodes have it, even if others fail; exit code 8 if too few do.",
+            "Wait until this many nodes have it, even if others fail; exit code 8 if too few do. "
+            "0 is like --wait, but succeeds if there is none.",
         ),
     ] = None
     fail_if_away: Annotated[bool, AWAY_FLAG] = False

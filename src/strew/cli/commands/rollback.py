@@ -5,6 +5,7 @@ from typing import Annotated
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     AWAY_FLAG,
+    EXPECT_FLAG,
     ClientFlags,
     ConfigFlags,
     SigningFlags,
@@ -17,6 +18,7 @@ from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.deadlines import deadline
+from strew.client.fleet.away import Demand
 from strew.client.release.rollback import run_rollback
 from strew.content.reference import LATEST, parse_name
 from strew.errors import UsageError
@@ -43,6 +45,7 @@ async def rollback(
     further: Annotated[
         bool, flag("--further", "Without a tag: go further back, not to the newer version.")
     ] = False,
+    expect: Annotated[int | None, EXPECT_FLAG] = None,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
@@ -58,8 +61,9 @@ async def rollback(
             hint=f"name the version to leave: strew rollback {version.name}:TAG",
         )
     tag = version.tag if ":" in name else ""
+    demand = Demand(expect, fail_if_away)
     settings = configuration("client", file, client, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_rollback(
-            version.name, settings, out, limit, fails_if_away=fail_if_away, further=further, tag=tag
+            version.name, settings, out, limit, demand=demand, further=further, tag=tag
         )

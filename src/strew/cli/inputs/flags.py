@@ -159,6 +159,10 @@ AWAY_FLAG = flag(
     "--fail-if-away", "Fail with exit code 8 if a machine that follows the name is away."
 )
 
+EXPECT_FLAG = flag(
+    "--expect", "Fail with exit code 8 if fewer machines than this activate it. [default: 1]"
+)
+
 _REFERENCE = Parameter(help="NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG.")
 ReferenceArgument = Annotated[str, _REFERENCE]
 OptionalReference = Annotated[Text, _REFERENCE]

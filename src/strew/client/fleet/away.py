@@ -6,6 +6,7 @@ from __future__ import annotations
 import socket
 from collections import Counter
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
 from strew.api.client.client import NodeClient
@@ -14,7 +15,7 @@ from strew.client.fleet.addresses import address_of, label_of, name_of
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, first_few, one_line
 from strew.discovery.announce.patterns import follower_of, follows
-from strew.errors import PartialError
+from strew.errors import PartialError, UsageError
 from strew.protocol.prefetches import is_image_name
 
 SHOWN_MAX: Final = 5
@@ -40,29 +41,48 @@ async def away_from(
     return sorted(found, key=lambda machine: machine.away_s)
 
 
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """The flags that say whom a command must reach: `expect` machines, by default one, and with
+    `fail_if_away` also those that are away. Raises UsageError."""
+
+    expect: int | None = None
+    fail_if_away: bool = False
+
+    def __post_init__(self) -> None:
+        if self.expect is not None and self.expect < 0:
+            raise UsageError(f"--expect {self.expect}: must be 0 or more")
+
+    def failure(self, reference: str, reached: int, away: list[NodeReport]) -> PartialError | None:
+        """Why a command fails that has `reached` this many machines, none of which has failed."""
+        if reached >= (1 if self.expect is None else self.expect):
+            if not (away and self.fail_if_away):
+                return None
+            hint = "start them, or leave out --fail-if-away"
+            return PartialError(away_text(away, reference), hint=hint)
+        message = f"{reference} has reached no machine"
+        if reached:
+            message = f"{reference} has reached {reached} of {self.expect} expected machines"
+        if away:
+            hint = "they get it when they are back; 'strew forget HOST' removes retired ones"
+            return PartialError(f"{message}: {away_text(away, reference)}", hint=hint)
+        hint = "check the name: 'strew status' lists what the running machines follow"
+        return PartialError(message, hint=f"{hint}; --expect {reached} accepts this result")
+
+
 def finish(
     out: Listener,
     facts: Mapping[str, Any],
     away: list[NodeReport],
     reference: str,
-    *,
     failure: PartialError | None = None,
-    fails_if_away: bool = False,
-    has_reached_none: bool = False,
 ) -> int:
     """End a command that waited for machines: give its result, say why it fails if it does, and
     name the machines that are away. Returns the exit code."""
     out.result(**facts, away=away_facts(away))
-    if failure is None and away and has_reached_none:
-        message = f"{reference} has reached no machine: {away_text(away, reference)}"
-        hint = "they get it when they are back; 'strew forget HOST' removes retired ones"
-        failure, away = PartialError(message, hint=hint), []
-    elif failure is None and away and fails_if_away:
-        hint = "start them, or leave out --fail-if-away"
-        failure, away = PartialError(away_text(away, reference), hint=hint), []
     if failure is not None:
         out.failure(failure)
-    if away:
+    if away and (failure is None or away_text(away, reference) not in failure.message):
         out.warn(away_text(away, reference))
     return 0 if failure is None else failure.exit_code
 

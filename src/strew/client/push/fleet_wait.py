@@ -16,7 +16,7 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSu
 from strew.client.deadlines import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
-from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.away import Demand, away_from, finish
 from strew.client.fleet.of_name import report_for
 from strew.client.fleet.retirements import Retirements
 from strew.client.fleet.roster import tell_of
@@ -91,7 +91,7 @@ class FleetWait:
         self._artifact = published.publication.artifact
         self._name = pushing.destination.name
         self._out = pushing.destination.out
-        self._expected = expected or 0
+        self._expected = expected
         self._pointer = goal.activation.record.reference if goal.activation else ""
         """The name that has activated the version, if any has."""
         self._now = asyncio.get_running_loop().time
@@ -101,7 +101,7 @@ class FleetWait:
         self._nodes = ExpectedNodes(
             self._updated_s,
             published.requested_s,
-            expected,
+            expected or None,
             has_deadline=has_deadline,
             activation=goal.wave_progress(self._publication, self._updated_s, away_s),
         )
@@ -118,7 +118,7 @@ class FleetWait:
 
     async def run(self, facts: dict[str, Any], *, fails_if_away: bool) -> int:
         """Wait, and finish the command with its result. Exit code 8 if a node does not have it or
-        failed to activate it, and with `fails_if_away` also if a follower is away."""
+        failed to activate it, if there is none, and with `fails_if_away` if a follower is away."""
         nodes, name, out = self._nodes, str(self._name), self._out
         nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
@@ -140,8 +140,6 @@ class FleetWait:
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
             self._goal.note_summary(_summary(nodes, done_s), traffic)
-        elif not (failure or away):
-            self._goal.warn_of_no_followers()
         facts = facts | {
             "nodes_done": nodes.done,
             "nodes_failed": len(nodes.missing),
@@ -158,15 +156,10 @@ class FleetWait:
             ],
             "overtaken": self._replaced,
         }
-        return finish(
-            out,
-            facts,
-            away,
-            name,
-            failure=failure,
-            fails_if_away=fails_if_away,
-            has_reached_none=not nodes.done,
-        )
+        # a machine that has succeeded may have been retired since
+        reached = nodes.done or int(nodes.activation is not None and nodes.activation.is_proven)
+        failure = failure or Demand(self._expected, fails_if_away).failure(name, reached, away)
+        return finish(out, facts, away, name, failure)
 
     async def _away(self, *, returning: bool = False) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
@@ -203,8 +196,9 @@ class FleetWait:
         first = await self._ask(self._update)
         if first.returning_s:
             out.note(returning_text(first.returning_s))
+        expected = self._expected or 0
         try:
-            async with out.watch(self._tracker, artifact, str(self._name), self._expected) as watch:
+            async with out.watch(self._tracker, artifact, str(self._name), expected) as watch:
                 report = await pushing.at_tracker(partial(self._wait, progress=watch.progress))
                 sent_bytes = await self._origin.sent_bytes(
                     artifact, [machine.node for machine in nodes.machines.values()]

@@ -52,13 +52,6 @@ class PushGoal(PushStep):
         """Tell the user how many machines have the artifact, and what has travelled."""
         self._to.out.note(summary + traffic)
 
-    def warn_of_no_followers(self) -> None:
-        """Tell the user that there was no machine to wait for."""
-        self._to.out.warn(
-            f"no node follows {self._to.name}: check the name; 'strew status' lists what the nodes "
-            "follow"
-        )
-
 
 class ActivationGoal(PushGoal):
     """The machines install the version and run it. A push that `waits` for that fails if it may
@@ -183,6 +176,3 @@ class ImageGoal(PushGoal):
     def note_summary(self, summary: str, traffic: str) -> None:
         """Give the summary without the traffic, which does not include the image's layers."""
         self._to.out.note(summary)
-
-    def warn_of_no_followers(self) -> None:
-        """Give no second warning: `images.name_for` has warned of a fleet without mirrors."""

@@ -38,8 +38,8 @@ class Push:
     base: str | None = None
 
     def __post_init__(self) -> None:
-        if self.expect is not None and self.expect < 1:
-            raise UsageError(f"--expect {self.expect}: must be 1 or more")
+        if self.expect is not None and self.expect < 0:
+            raise UsageError(f"--expect {self.expect}: must be 0 or more")
         text = self.source if isinstance(self.source, str) else ""
         is_stream = not isinstance(self.source, str)
         if self.sha256 and not (is_stream or text.lower().startswith("http")):

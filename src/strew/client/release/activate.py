@@ -15,7 +15,7 @@ from strew.api.formats.values import NodeReport
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
-from strew.client.fleet.away import away_from, away_text, finish
+from strew.client.fleet.away import Demand, away_from, away_text, finish
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
 from strew.client.output.listener import Listener
@@ -39,6 +39,7 @@ from strew.content.reference import Name
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
 from strew.errors import DeniedError, InputChangedError, NotFoundError, PartialError, UsageError
 from strew.protocol.history import History
+from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, named_s
 from strew.protocol.releases import CURRENT, Release, is_pointer
 from strew.settings.quantity import format_duration
@@ -64,7 +65,7 @@ class Activate:
     max_failed: Share
     waves: list[WaveRule]
     pause_s: float
-    fail_if_away: bool
+    demand: Demand
     rollback_on_failure: bool = False
     force: bool = False
 
@@ -146,7 +147,7 @@ class _Waves:
         waves = readiness.waves(request.waves)
         facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
         reports: list[dict[str, Any]] = []
-        present = readiness
+        present, reached = readiness, set[PeerId]()
         for earlier, wave, following in zip(
             [None, *waves], waves, [*waves[1:], None], strict=False
         ):
@@ -157,6 +158,7 @@ class _Waves:
                 raise overtaken_error(str(name))
             progress, present = await self._follow(wave, following, begun, readiness, present)
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
+            reached.update(peer for peer, one in progress.machines.items() if one.is_done)
             out.event("wave", **facts, **reports[-1])
             tell_of(progress.failed, out.warn, "failed")
             if progress.has_failed:
@@ -167,19 +169,11 @@ class _Waves:
                 raise await self._stop(wave, progress, self._count(readiness.nodes), facts)
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
-        has_reached_none = not any(report["active"] for report in reports)
         away = await self._away_beside(readiness)
-        has_failed = bool(away) and (request.fail_if_away or has_reached_none)
-        await pointing.save_result(out, has_succeeded=not has_failed)
+        failure = request.demand.failure(str(name), len(reached), away)
+        await pointing.save_result(out, has_succeeded=failure is None)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
-        return finish(
-            out,
-            facts,
-            away,
-            str(name),
-            fails_if_away=request.fail_if_away,
-            has_reached_none=has_reached_none,
-        )
+        return finish(out, facts, away, str(name), failure)
 
     async def _away_beside(self, readiness: Readiness) -> list[NodeReport]:
         """The machines that are away, and were not part of this rollout."""
@@ -473,7 +467,7 @@ class _Waves:
 
 def _summary(name: Name, wave: Wave, members: int, progress: WaveProgress, *, is_only: bool) -> str:
     if not members and not progress.total:
-        return f"{name} is the current version; no machine with --layout releases has reported it"
+        return f"{name} is the current version, and no running machine follows it"
     where = "" if is_only else f"wave {wave.rule.text}: "
     total = max(progress.total, members)
     return f"{where}{name} is active on {progress.done} of {total} machines"

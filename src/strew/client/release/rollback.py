@@ -10,7 +10,7 @@ from strew.api.formats.values import NodeReport
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline
 from strew.client.fleet import waiting
-from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.away import Demand, away_from, finish
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
 from strew.client.output.listener import Listener
@@ -96,7 +96,7 @@ async def run_rollback(
     out: Listener,
     limit: Deadline,
     *,
-    fails_if_away: bool,
+    demand: Demand,
     further: bool = False,
     tag: str = "",
 ) -> int:
@@ -109,23 +109,15 @@ async def run_rollback(
         back = await roll_back(process, settings, request, out, limit)
         if back is None:
             return await _left_already(process, request, out)
-        has_reached_none = not back.progress.done
+        reached = back.progress.done
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited, returning=True)
-        if has_reached_none and not away:
+        if not (reached or away):
             away = [machine for machine in back.was_away if machine.id not in back.awaited]
-        facts, reference, failure = back.facts(), back.reference, back.failure()
-        if failure is None and not (away and (fails_if_away or has_reached_none)):
+        failure = back.failure() or demand.failure(back.reference, reached, away)
+        if failure is None:
             await back.pointing.save_result(out, has_succeeded=True)
         out.line(back.summary)
-        return finish(
-            out,
-            facts,
-            away,
-            reference,
-            failure=failure,
-            fails_if_away=fails_if_away,
-            has_reached_none=has_reached_none,
-        )
+        return finish(out, back.facts(), away, back.reference, failure)
 
 
 async def _state(process: NodeClient, name: str, out: Listener) -> NameState:
@@ -299,7 +291,7 @@ async def _check_followers(
     out: Listener,
 ) -> None:
     """Warn of machines on which a rollback to `target` replaces nothing. Raises
-    ConfigurationError if the NAME was only ever pushed, and a rollback would reach no machine."""
+    ConfigurationError if the NAME was only ever pushed, and none of its machines would follow."""
     process, current, active = rollout.client, f"{name}:{CURRENT}", history.active
     left = [r for r in names if active is not None and active.is_of(r.artifact)]
     left = [record for record in left if name_of(record.reference) == name]
@@ -307,13 +299,6 @@ async def _check_followers(
     running = await process.nodes(deployments=True)
     nodes = [node for node in running if is_follower(node.follows)]
     unreached = [node for node in nodes if not follows(node.follows, current)]
-    was_activated = any(record.reference == current for record in names)
-    is_followed = bool(nodes) or any(follows(node.follows, current) for node in running)
-    if not (is_followed or was_activated or await away_from(process, current)):
-        raise ConfigurationError(
-            f"no machine follows {current}, so a rollback would change nothing",
-            hint=f"start nodes with --follow '{name}:*', or push the earlier version again",
-        )
     if nodes and len(unreached) == len(nodes) and all(r.reference != current for r in left):
         # under another tag than its own, the target could reach machines of another series
         version = f"{name}:{target.tag}"
