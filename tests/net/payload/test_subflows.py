@@ -15,6 +15,7 @@ from strew.net.links import subflow_policy
 from strew.net.links.subflow_policy import SLOWED_CHECKS, SUBFLOWS
 from strew.net.payload.subflows import BLOCK_HEAD, Subflows
 from strew.net.sockets.congestion import is_slowed_by_loss
+from strew.net.sockets.paths import sent_on
 from strew.protocol.pacing import SubflowOffer
 from tests.net import ends
 from tests.net.ends import Station, StoredChunk, header, no_descriptor_left, two_linked, until
@@ -45,6 +46,10 @@ def notice_losses(sender: Station) -> None:
 
 def subflows_of(station: Station) -> Subflows | None:
     return station.link.data._subflows
+
+
+def sent_on_subflows(station: Station) -> int:
+    return sum(sent_on(each.socket).acked_bytes for each in subflows_of(station)._all)
 
 
 async def subflow(sender: Station, receiver: Station) -> None:
@@ -83,8 +88,9 @@ async def test_chunks_continue_on_subflows_while_the_receiver_is_behind(
         receiver.link.data_loop.run(receiver.owner.kept.pop().release)
     await until(lambda: len(sender.owner.chunks) == 2 and len(sender.owner.sent) == 8)
     assert (receiver.owner.chunks, sender.owner.chunks) == (chunks, back)
-    assert receiver.link.arrived_bytes > receiver.link.data.subflow_bytes > 5 * 600_000
-    assert sender.link.data.subflow_bytes < 600_000, "the other direction has lost nothing"
+    await until(lambda: sent_on_subflows(sender) > 5 * 600_000)
+    assert receiver.link.arrived_bytes > 8 * 600_000
+    assert sent_on_subflows(receiver) < 600_000, "the other direction has lost nothing"
 
 
 async def test_a_peer_that_skips_the_offer_gets_its_chunks_as_before(pair: Pair) -> None:
@@ -144,3 +150,19 @@ def test_only_losses_without_a_queue_and_without_bbr_call_for_subflows() -> None
     assert is_slowed()
     assert not (is_slowed(b"bbr") or is_slowed(rtt_us=120_000) or is_slowed(window=5000))
     assert not (is_slowed(lost=0) or is_slowed(unsent=0))
+
+
+async def test_arrivals_are_counted_where_the_kernel_has_no_counters(pair: Pair, monkeypatch):
+    """gVisor answers TCP_INFO in full length, with zeros for its later fields."""
+    plain = socket.socket.getsockopt
+
+    def getsockopt(sock, level, option, *size):
+        found = plain(sock, level, option, *size)
+        is_info = (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO)
+        return found[:100].ljust(len(found), b"\0") if is_info else found
+
+    monkeypatch.setattr(socket.socket, "getsockopt", getsockopt)
+    sender, receiver = pair
+    chunks = send(sender, range(2))
+    await until(lambda: len(receiver.owner.chunks) == 2)
+    assert receiver.link.arrived_bytes > sum(map(len, chunks.values()))

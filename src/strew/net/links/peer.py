@@ -35,7 +35,6 @@ from strew.net.sockets.limits import (
 )
 from strew.net.sockets.paths import (
     Stall,
-    arrived_bytes,
     delivery_rate,
     min_rtt_s,
     sends_small,
@@ -375,10 +374,9 @@ class PeerLink:
 
     @property
     def arrived_bytes(self) -> int:
-        """Bytes that have reached this machine on the data connection, read or not."""
-        if self.sockets is None or self.closed:
-            return 0
-        return arrived_bytes(self.sockets[1]) + self.data.subflow_bytes
+        """Bytes that have reached this machine on the data connection, read or not. They are not
+        taken from TCP_INFO, where gVisor leaves the count at 0."""
+        return self._data.arrived_bytes if self._data is not None and not self.closed else 0
 
     @property
     def packets_rtt_s(self) -> float:

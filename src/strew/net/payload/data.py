@@ -160,9 +160,12 @@ class DataConnection:
         self.data_loop.run(self._do, lambda sender: sender.prefer_subflows())
 
     @property
-    def subflow_bytes(self) -> int:
-        """Bytes that have reached this machine on subflows."""
-        return self._subflows.arrived_bytes if self._subflows is not None else 0
+    def arrived_bytes(self) -> int:
+        """Bytes received, and those that wait in the kernel. Any thread may ask."""
+        try:
+            return self._receiver.arrived_bytes if self._receiver is not None else 0
+        except (OSError, ValueError):  # the connection's thread has just closed the socket
+            return self.received_bytes
 
     def set_far(self, is_far: bool) -> None:
         if self._window is not None:

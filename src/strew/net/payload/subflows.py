@@ -22,7 +22,6 @@ from collections.abc import Callable
 
 from strew.net.payload.receiving import ChunkReceiver
 from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
-from strew.net.sockets.paths import arrived_bytes
 
 BLOCK_S, BLOCK_BYTES_MIN, BLOCK_BYTES_MAX = 0.002, 4 << 10, 256 << 10
 """A block has what the link sends in this time, within these bounds. Lower: more system calls.
@@ -108,11 +107,6 @@ class Subflows:
     def count(self) -> int:
         """The number of subflows that may carry blocks. Any thread may ask."""
         return len(self._accepted)
-
-    @property
-    def arrived_bytes(self) -> int:
-        """Bytes that have reached this machine, read or not. Any thread may ask."""
-        return sum(arrived_bytes(subflow.socket) for subflow in self._all)
 
     # --- sending ---------------------------------------------------------------------------------
 

@@ -212,9 +212,9 @@ class Window:
         if self._minimum is None:
             return None
         info = self._sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        if len(info) < _TCP_INFO.size:  # Linux before 4.6
-            return None
-        scales, arrived_bytes, min_rtt_us = _TCP_INFO.unpack(info)
+        scales, arrived_bytes, min_rtt_us = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+        if not (arrived_bytes or min_rtt_us) or len(info) < _TCP_INFO.size:
+            return None  # gVisor and Linux before 4.6 measure neither
         if self._arrived_bytes is not None:
             self._arrivals.take(arrived_bytes - self._arrived_bytes)
         self._arrived_bytes = arrived_bytes

@@ -94,15 +94,6 @@ def delivery_rate(sock: socket.socket) -> int:
     return _counter(sock, _DELIVERY_RATE)
 
 
-_BYTES_RECEIVED = struct.Struct("=128xQ")
-"""From TCP_INFO: tcpi_bytes_received."""
-
-
-def arrived_bytes(sock: socket.socket) -> int:
-    """Bytes that have arrived in order, read or not. 0 for a closed connection."""
-    return _counter(sock, _BYTES_RECEIVED)
-
-
 class SendStatistics(NamedTuple):
     """TCP statistics of the sending side of a connection."""
 
