@@ -142,3 +142,15 @@ async def test_a_tracker_that_is_gone_is_reported_on_the_list() -> None:
         client = NodeClient(session, Address("127.0.0.1", 9), None)
         async with Top(client).run_test(size=(80, 24)) as pilot:
             await until(pilot, lambda: "cannot be reached" in text_of(pilot, "#head"), "the error")
+
+
+@pytest.mark.slow
+async def test_the_lists_are_drawn_without_colours(crowd: Crowd, monkeypatch) -> None:
+    monkeypatch.setenv("NO_COLOR", "1")
+    async with opened(crowd) as pilot:
+        await until(pilot, lambda: REFERENCE in line_of(pilot, 0), "the list of transfers")
+        await pilot.press("enter")
+        await until(pilot, lambda: isinstance(pilot.app.screen, TransferScreen), "the transfer")
+        await until(pilot, lambda: line_of(pilot, 1).strip(), "the list of machines")
+        assert "monochrome" in str(pilot.app._filters).lower()
+        assert pilot.app.export_screenshot()

@@ -7,7 +7,7 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected, resolve
 from strew.content.reference import parse_reference
-from strew.errors import ConfigurationError, UsageError
+from strew.errors import ConfigurationError, StrewError, UsageError
 
 app = command_app(
     "top",
@@ -55,3 +55,5 @@ async def top(
         failure = await page.run_async()
     if failure is not None:
         raise failure
+    if page.return_code:  # textual has printed the traceback
+        raise StrewError("the screen of 'strew top' has failed")

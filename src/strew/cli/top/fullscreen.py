@@ -384,7 +384,7 @@ class ChunkMap(Widget):
         if y == self.size.height - 1:
             return self._key(columns)
         if 2 * y + 1 >= len(self._picture):
-            return Strip.blank(columns)
+            return Strip.blank(columns, self.rich_style)
         above, below = self._picture[2 * y], self._picture[2 * y + 1]
         return Strip(
             [

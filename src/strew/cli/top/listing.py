@@ -78,9 +78,9 @@ class Listing(ScrollView, can_focus=True):
         line: Line = self._draw(number) if 0 <= number < self._count else ()
         at_cursor = number == self.cursor and bool(line) and self.has_focus
         strip = Strip(
-            [Segment(clean(text), None if at_cursor else STYLES[style]) for text, style in line]
+            [Segment(clean(text), STYLES["" if at_cursor else style]) for text, style in line]
         )
-        strip = strip.adjust_cell_length(columns)
+        strip = strip.adjust_cell_length(columns, STYLES[""])
         return strip.apply_style(CURSOR if at_cursor else self.rich_style)
 
     def watch_cursor(self, _old: int, new: int) -> None:
