@@ -33,6 +33,18 @@ def test_a_cpu_limit_counts(
         cores.available_cores.cache_clear()
 
 
+@pytest.mark.parametrize(("quota", "expected"), [("-1", 8), ("150000", 2)])
+def test_a_cpu_limit_of_cgroup_v1_counts(tmp_path, monkeypatch, quota, expected):
+    (group := tmp_path / "groups/cpu,cpuacct/pod").mkdir(parents=True)
+    (tmp_path / "self").write_text("5:memory:/pod\n4:cpu,cpuacct:/pod\n")
+    (group / "cpu.cfs_quota_us").write_text(quota + "\n")
+    (group / "cpu.cfs_period_us").write_text("100000\n")
+    monkeypatch.setattr(cores, "CGROUPS", tmp_path / "groups")
+    monkeypatch.setattr(cores, "OWN_CGROUP", tmp_path / "self")
+    monkeypatch.setattr(cores.os, "sched_getaffinity", lambda pid: set(range(8)))
+    assert cores.available_cores.__wrapped__() == expected
+
+
 def test_results_come_in_order_and_few_wait() -> None:
     taken: list[int] = []
 

@@ -24,9 +24,12 @@ OWN_CGROUP = Path("/proc/self/cgroup")
 
 @cache
 def available_cores() -> int:
-    """Cores by affinity, and by the CPU limit of a container or service (cgroup v2)."""
+    """Cores by affinity, and by the CPU limit of a container or service."""
     cores = len(os.sched_getaffinity(0))
-    return min([cores, *(_limit_of(folder / "cpu.max", cores) for folder in own_groups(""))])
+    files = [[folder / "cpu.max"] for folder in own_groups("")]
+    for folder in (*own_groups("cpu,cpuacct"), *own_groups("cpu")):  # cgroup v1
+        files.append([folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us"])
+    return min([cores, *(_limit_of(each, cores) for each in files)])
 
 
 @cache
@@ -50,11 +53,11 @@ def own_groups(controller: str) -> list[Path]:
     return [folder for folder in (group, *group.parents) if folder.is_relative_to(CGROUPS)]
 
 
-def _limit_of(file: Path, cores: int) -> int:
-    """A limit in whole cores; `cores` if there is none."""
+def _limit_of(files: list[Path], cores: int) -> int:
+    """The limit in files with a quota and a period, in whole cores; `cores` if there is none."""
     try:
-        quota, period = file.read_text().split()
-        return cores if quota == "max" else max(1, -(-int(quota) // int(period)))
+        quota, period = " ".join(file.read_text() for file in files).split()
+        return cores if quota in ("max", "-1") else max(1, -(-int(quota) // int(period)))
     except (OSError, ValueError):
         return cores
 
