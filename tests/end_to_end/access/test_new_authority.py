@@ -9,6 +9,7 @@ import pytest
 from strew.agent.fleet.trackers import STREAM_RETRY
 from strew.agent.trust.enrolment import CUT_OFF
 from strew.agent.trust.keeper import OVERLAP_S
+from strew.errors import DiskError
 from strew.security.access.tokens import pin_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
@@ -216,3 +217,18 @@ def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_after
     time.sleep(30)
     assert authority_of(second) == authority_of(first)
     assert "newer authority" not in second.run("status")
+
+
+def test_a_new_authority_that_cannot_be_saved_is_a_failure(computers: list[Computer]) -> None:
+    first, _, one, *_ = computers
+    lock(first, one)
+    old, saved = authority_of(first), first.data / "tls/ca.pem"
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(HeldCertificate, "save", refuse_to_save)
+        assert "is not saved" in first.admin("lock", "--new-authority", code=7)
+    time.sleep(5)
+    assert saved.read_bytes() != old
+
+
+def refuse_to_save(holding: HeldCertificate) -> None:
+    raise DiskError("cannot write 'tls/ca.pem': Read-only file system")

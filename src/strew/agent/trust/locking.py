@@ -17,7 +17,7 @@ from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
 from strew.content.reference import FLEET_NAME
 from strew.discovery.announce.naming import withdrawal_of
-from strew.errors import NotFoundError, UsageError
+from strew.errors import DiskError, NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.envelope import reference_for
 from strew.protocol.messages import PeerId
@@ -145,7 +145,14 @@ class Locking:
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
             await self._custody.replace()
-            await self._establish()  # the caller may copy tls/ca.pem at once
+            await self._establish()
+            try:  # the caller may copy tls/ca.pem at once
+                await in_thread(self._custody.holding.save)
+            except DiskError as error:
+                raise DiskError(
+                    f"the authority is replaced, but its certificate is not saved: {error.message}",
+                    hint="make the folder writable; the tracker then saves it",
+                ) from None
         return StateReport(state="locked", shut_out=shut_out, is_replaced=is_replaced)
 
     async def tell_of_lock(self) -> None:
