@@ -85,6 +85,11 @@ def _started(
     )
 
 
+def require_no_dead_thread(errors: str) -> None:
+    """Fail the test if a process has printed that one of its threads died."""
+    assert "Exception in thread " not in errors, errors
+
+
 class Running:
     """A command that runs until it is stopped, with --json. `wrapped` is put before it."""
 
@@ -112,6 +117,7 @@ class Running:
         assert self.process.stderr is not None
         for line in self.process.stderr:
             self.errors += line
+        require_no_dead_thread(self.errors)
 
     def event(self, kind: str, *, within_s: float = PATIENCE_S, **fields: Any) -> dict[str, Any]:
         """The first event of that kind with those fields, once it is there."""
@@ -164,6 +170,7 @@ class Done:
         self.code = code
         self.out = out
         self.err = err
+        require_no_dead_thread(err)
 
     @property
     def events(self) -> Events:
