@@ -12,7 +12,7 @@ import os
 import posix  # gevent replaces `close` and `waitpid` of `os` by functions that hang here
 import time
 
-VERSION = "0.3.0"
+VERSION = "0.4.0.dev"
 """The next release and `.dev`; in the commit of a release without it. See docs/development.md."""
 
 _ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
