@@ -305,7 +305,7 @@ def _certified() -> tuple[bytes, bytes]:
 
 def _rows() -> bytes:
     """The message of a tracker with a node and an absent machine."""
-    node = SharedNode(Peer(NODE, "10.0.0.1", 7301, ""), ("app:*",), (), (ARTIFACT,), 1, 2.0, 3.0, 1)
+    node = SharedNode(Peer(NODE, "10.0.0.1", 7301, ""), ("app:*",), (), (ARTIFACT,), 1, 2.0, 3.0)
     gone = sharing.Absence(OTHER, KnownFollower("10.0.0.3", 7301, ("app:*",), heard_s=4.0))
     rows = sharing.Rows(sender=NODE, port=7300, run="a", number=1, date_s=5.0, steady_s=1.0)
     return sharing.encode(msgspec.structs.replace(rows, nodes=(node,), absent=(gone,)))

@@ -22,7 +22,7 @@ from bench.harness.figures import MIB, Figure, table
 from bench.harness.scratch import change
 from strew.fleet_key import FleetKey
 from strew.settings.quantity import parse_rate
-from strew.store.ingest.scanning import size_of
+from strew.store.ingest.scanning import scan
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import Bench, Host, open_bench
 from strew_experiments.lab.ways import PUBLISHED, WAYS
@@ -139,7 +139,7 @@ async def measure(options: argparse.Namespace, program: str, folder: Path) -> li
     figures: list[Figure] = []
     config = LabConfig(
         nodes=options.nodes,
-        size_bytes=3 * sum(size_of(path) or 0 for path in options.version),
+        size_bytes=3 * sum(scan(path, None).size_bytes for path in options.version),
         rate_bytes_per_s=parse_rate(options.rate),
         way=WAYS["push-outside"] if options.outside else PUBLISHED,
     )
@@ -148,7 +148,7 @@ async def measure(options: argparse.Namespace, program: str, folder: Path) -> li
         await pushes.start()
         target = await _start_rsync(bench) if options.rsync else ""
         for tag, path in enumerate(options.version, 1):
-            size_bytes = size_of(path) or 1
+            size_bytes = scan(path, None).size_bytes or 1
             seconds = await pushes.push(path, tag, shlex.split(options.push_flags))
             figures += _figures(bench, f"{program}, version {tag}", size_bytes, seconds)
             await pushes.check(path)

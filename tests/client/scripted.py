@@ -253,7 +253,7 @@ class Tracker(NodeClient):
         return NodeSnapshot(id="0" * 32)
 
     async def check(self, *_: Any) -> CheckReport:
-        return CheckReport(free_bytes=0)
+        return CheckReport()
 
     async def artifact(self, artifact: ArtifactId) -> Any:
         return mock.Mock(ArtifactReport, artifact=artifact)

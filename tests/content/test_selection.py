@@ -14,7 +14,7 @@ from strew.errors import NotFoundError, UsageError
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
 from strew.store.ingest.ingest import SourceStream, read_manifest
-from strew.store.ingest.scanning import KeptAttributes, scan, size_of
+from strew.store.ingest.scanning import KeptAttributes, scan
 
 FILES = ("a.bin", "config.json", "logs", "onnx/config.json", "onnx/fp16/m.onnx", "x/logs/1.txt")
 ALL = " ".join((*FILES, "empty"))
@@ -79,7 +79,6 @@ def test_all_sources_give_the_same_files(
     for found in (manifest_of(folder, selection), excerpt.manifest({}), remote):
         assert {entry.path for entry in found.entries} == paths
     assert excerpt.is_whole == (remote.mark == "mark") == (expected == ALL)
-    assert size_of(folder, KeptAttributes(selection=selection)) == len(set(leaves) - {"empty"})
 
 
 @pytest.mark.parametrize("pattern", ["*.h5", "onnx/*.onnx", "fp16/m.onnx", "a.bin/", "model/a.bin"])

@@ -16,6 +16,9 @@ RELEASED = sorted(Path(__file__).parent.glob("*.txt"))
 CHANGED_DEFAULTS = {"setting payload-threads": ("default=0", "default=auto")}
 """Defaults that were changed on purpose, from and to. The changelog names each."""
 
+REMOVED_FIELDS = {"result.nodes[].manifest_format"}
+"""Fields of --json that were removed on purpose. The changelog names each."""
+
 SKIPPED_MESSAGES = ("message 0x19", "message 0x1c", "message 0x1d")
 """The plans and reports of the earlier push. Released nodes exchange chunks with this version by
 request (tests/upgrade/test_mixed_fleet.py). These numbers must not get another meaning."""
@@ -53,7 +56,7 @@ def today(tmp_path_factory: pytest.TempPathFactory) -> Listing:
 @pytest.mark.guard("released usage")
 @pytest.mark.parametrize("path", RELEASED, ids=lambda path: path.stem)
 def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> None:
-    released = read(path.read_text())
+    released = {name: parts - REMOVED_FIELDS for name, parts in read(path.read_text()).items()}
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if old in released.get(name, ()):
             released[name] = released[name] - {old} | {new}

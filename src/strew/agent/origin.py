@@ -202,7 +202,6 @@ class OriginProcess(Process):
             self.identity,
             self._gossip,
             self.trusting,
-            self.space,
             self.store,
             self.hand_made,
             fleet.nodes,

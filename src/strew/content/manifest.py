@@ -41,7 +41,6 @@ MAGIC = _MAGIC + b"\x01"
 MAGIC_2 = _MAGIC + b"\x02"
 
 Format = Literal[1, 2]
-NEWEST_FORMAT: Format = 2
 
 _PROVISIONAL = 0x80
 

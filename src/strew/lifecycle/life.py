@@ -99,6 +99,7 @@ class _Download(Struct):
     """The wishes that the last work was begun for. Its error does not end later ones."""
     error: StrewError | None = None
     """The error of the disk for which room is being made."""
+    has_paused: bool = False
 
     @property
     def is_provisional(self) -> bool:
@@ -342,10 +343,18 @@ class Life:
 
     def _pause(self, error: StrewError) -> None:
         """Pause a download that the disk does not take now. Wishes that cannot wait for the disk
-        fail."""
-        assert self._download is not None
-        concerned, place = self._download.working_for, self._download.demand.lead.place
-        self._end_holds([wish for wish in concerned if not WISHES[wish.kind].pauses], error)
+        fail. So does an upload that cannot even begin, because its publisher waits. It gets one
+        retry, as a deletion may be under way."""
+        download = self._download
+        assert download is not None
+        concerned, place = download.working_for, download.demand.lead.place
+        is_refused, download.has_paused = download.has_paused and download.place is None, True
+        failing = [
+            wish
+            for wish in concerned
+            if not WISHES[wish.kind].pauses or (is_refused and wish.kind is HoldKind.UPLOAD)
+        ]
+        self._end_holds(failing, error)
         if any(wish in self.wishes and wish.place == place for wish in concerned):
             self._due_s = self._now + DISK_RETRY_S
             self._enter(LifeState.PAUSED, error)

@@ -27,7 +27,6 @@ from blake3 import blake3
 
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
-from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.announcer import (
     AnnounceAnswered,
     AnnounceFailed,
@@ -307,7 +306,6 @@ class PeerSources:
                 part.artifact for part in newest if not part.settled and part.wants_peers(now)
             )[-WANTS_MAX:],
             leaving=leaving,
-            manifest_format=NEWEST_FORMAT,
             deployment=self.deployment,
             rests=self.gossip is not None and bool(self.gossip.me.sponsor),
         )

@@ -363,7 +363,6 @@ async def test_a_disk_that_reports_no_sizes_is_not_full(
         monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((1, 1, 0, 0, 0, *rest)))
         await node.space.admit_cached(1_000_000)
         assert all(still_here(node, artifacts))
-        assert await node.space.room_bytes() > 1 << 40
 
 
 async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
@@ -380,7 +379,6 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
 
         artifacts = cache(node, 4)
         monkeypatch.setattr(os, "statvfs", small_disk)
-        assert await node.space.room_bytes() == size_bytes
         with pytest.raises(NoRoomError, match="249 KiB that the cache leaves free") as refusal:
             await node.space.admit_cached(int(size_bytes * (1.01 - 0.05)))
         assert "keep-free" not in str(refusal.value)

@@ -104,7 +104,6 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
 
         assert not await room(300_000)
         assert len(stored(origin)) == 3
-        assert await origin.space.room_bytes() == 250_000
         assert await room(150_000)
         assert set(stored(origin)) == {record.artifact for record in pushed[1:]}
 

@@ -124,12 +124,6 @@ async def test_a_release_deletes_in_order_as_much_as_it_needs_or_else_nothing(di
         assert disk.left() == PROTECTED + ORDER[units * fits :]
 
 
-async def test_the_room_for_a_push_is_all_that_it_may_delete_but_keep_free(disk_with):
-    async with disk_with(*PROTECTED, *ORDER) as disk:
-        disk.set_free(3)
-        assert await disk.node.space.room_bytes() == (3 + len(ORDER) - 1) * UNIT
-
-
 async def test_an_early_download_goes_first_even_if_that_does_not_suffice(disk_with):
     async with disk_with("cached", "early") as disk:
         disk.set_free(0)

@@ -4,15 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts.disk import space
 from strew.agent.process import Process
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import CheckRequest
 from strew.content.reference import Address, Name
-from strew.errors import DeniedError, DiskError
+from strew.errors import DeniedError
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from tests.agent.gossiping_fleet import member, push, serving, write
+from tests.agent.gossiping_fleet import member, serving
 
 NAME = Name("app", "1")
 
@@ -26,24 +25,10 @@ def client_of(agent: Process) -> NodeClient:
 async def test_a_push_is_refused_by_the_key_that_is_to_sign(tmp_path: Path, process: type) -> None:
     async with process(tmp_path / "process") as agent:
         client, stranger = client_of(agent), SigningKey(bytes(32)).public
-        assert (await client.check(NAME, CheckRequest(5, "app"))).free_bytes > 5
+        assert (await client.check(NAME, CheckRequest(5, "app"))).is_new
         with pytest.raises(DeniedError, match="app:1"):
             await client.check(NAME, CheckRequest(5, "app", keys=(stranger.id,)))
         agent.trusting.trust.change([Anchor(stranger, "app:*")], ())
         await client.check(NAME, CheckRequest(5, "app", keys=(stranger.id,)))
         with pytest.raises(DeniedError, match="tool:1"):
             await client.check(Name("tool", "1"), CheckRequest(5, "tool", keys=(stranger.id,)))
-
-
-@pytest.mark.slow
-async def test_a_push_is_refused_for_lack_of_room_with_what_may_go_counted_in(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with serving(tmp_path / "serve") as origin:
-        for content in (b"1" * 1000, b"2" * 1000):
-            await push(origin, write(tmp_path / "input/app", content), "app:now")
-        await origin.retention.check()
-        monkeypatch.setattr(space, "unused_bytes", lambda folder: 500)
-        assert (await client_of(origin).check(NAME, CheckRequest(1500, "app"))).free_bytes == 1500
-        with pytest.raises(DiskError, match=r"1.47 KiB needed.*strew rm"):
-            await client_of(origin).check(NAME, CheckRequest(1501, "app"))

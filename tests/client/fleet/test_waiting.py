@@ -3,11 +3,12 @@
 import time
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from strew.client.fleet import waiting
-from strew.client.fleet.roster import NAMED_MAX
+from strew.client.fleet.roster import NAMED_MAX, Machine
 from strew.protocol.releases import number_of
 from strew.telemetry.stragglers import PORT_CLOSED
 from tests.client.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
@@ -525,3 +526,16 @@ def test_a_push_does_not_count_machines_whose_command_failed() -> None:
     tracker = with_releases({}, {"command_error": "no such unit", "activates_s": 3.0})
     done = tracker.run(*PUSH, "--wait")
     assert done.code == 8 and "1 of 2 nodes have it" in done.err.splitlines()[-2]
+
+
+def test_the_retries_of_a_paused_download_are_no_progress() -> None:
+    machine = Machine(mock.Mock(), 0.0, waiting.StallTimer(0.0))
+
+    def idle_s(now: float, state: str, have_chunks: int) -> float:
+        counts = {"received_bytes": now * have_chunks, "received_bytes_per_s": have_chunks}
+        machine.on_download(mock.Mock(state=state, have_chunks=have_chunks, **counts), now)
+        return machine.download.idle_s(now)
+
+    assert [idle_s(1, "fetching", 5), idle_s(2, "paused", 0)] == [0, 0]
+    assert [idle_s(6, "fetching", 5), idle_s(7, "paused", 0)] == [0, 5]
+    assert [idle_s(11, "fetching", 6), idle_s(12, "paused", 0)] == [0, 0]

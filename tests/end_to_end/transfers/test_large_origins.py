@@ -1,14 +1,11 @@
-"""An origin takes shortcuts for old versions and for large folders, which must change no result."""
+"""An origin takes shortcuts for old versions, which must change no result."""
 
 from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts.disk import space
 from strew.agent.artifacts.retention import retention
-from strew.client.push import sources
 from strew.node import discovery
-from strew.store.ingest import scanning
 from tests.support.members import Members, make_file
 from tests.support.processes import until
 
@@ -28,18 +25,3 @@ def test_a_resting_version_is_served_and_deleted(tmp_path: Path, monkeypatch) ->
         assert list(fleet.folder.glob("serve*/**/second.bin"))
         assert fleet.call("rm", "second:1", "--at", serve.at).code == 0
         until(lambda: not list(fleet.folder.glob("serve*/**/second.bin")), "its deletion")
-
-
-def test_a_folder_that_is_sized_in_part_is_refused_as_a_whole(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(space, "unused_bytes", lambda folder: 1_000_000)
-    with Members(tmp_path) as fleet:
-        serve = fleet.tracker("serve", "--keep-free", "0")
-        for number in range(4):
-            make_file(fleet.folder / f"input/{number}", 400_000, seed=number)
-        words = ("push", str(fleet.folder / "input"), "app:1", "--at", serve.at)
-        early = fleet.call(*words)
-        for module in (scanning, sources):
-            monkeypatch.setattr(module, "SIZED_MAX", 2)
-        late = fleet.call(*words)
-        assert early.code == late.code != 0
-        assert early.final["message"] == late.final["message"]

@@ -1,11 +1,8 @@
 """The names of images, the machines that they are meant for, and the choice of a platform."""
 
-from unittest import mock
-
 import pytest
 
-from strew.api.formats.values import NodeReport
-from strew.client.push.images import name_for, outdated
+from strew.client.push.images import outdated
 from strew.content.digest import artifact_id_of
 from strew.content.image import Descriptor, Platform, entries_for, parse_image, platforms_of
 from strew.content.name_patterns import parse_pattern
@@ -64,21 +61,6 @@ def test_only_the_pattern_of_a_mirror_follows_an_image(group: Group, is_meant: b
 @pytest.mark.parametrize("name", ["strew.images/org/app:1", "strew.image.x/a:1", "strew.image:1"])
 def test_nobody_follows_a_name_that_only_begins_like_that_of_an_image(name: str) -> None:
     assert not follows(["*", name, *Group().patterns_for(1)], name)
-
-
-@pytest.mark.parametrize(
-    ("pattern", "manifest_format", "warns"),
-    [("*", 1, True), ("web:*", 1, True), ("app:*", 1, False), ("*", 2, False)],
-)
-async def test_a_push_warns_of_old_nodes_that_would_install_a_file(
-    pattern: str, manifest_format: int, warns: bool
-) -> None:
-    counts = dict.fromkeys(("holdings", "complete", "fetching", "up_s", "heard_s", "lease_s"), 0)
-    known = {"id": "0" * 32, "host": "h", "port": 1, "zone": "", **counts}
-    node = NodeReport(**known, follows=(pattern,), manifest_format=manifest_format)
-    client, out = mock.Mock(nodes=mock.AsyncMock(return_value=[node])), mock.Mock()
-    await name_for(client, APP, "", None, parse_name("web:1"), out)
-    assert any("0.1.0" in call.args[0] for call in out.warn.call_args_list) == warns
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """What trackers with one database write about their nodes, and which row they believe."""
 
 from dataclasses import replace
+from unittest import mock
 
 import msgspec
 import pytest
@@ -43,6 +44,17 @@ def test_a_change_of_state_is_written_at_once_and_progress_at_intervals():
         forget()
         nodes.on_announce(announced)
         assert nodes.take_outbox()[NODE]
+
+
+def test_a_row_of_another_shape_is_skipped():
+    (other := tracker("other")).on_announce(record(1))
+    row, database = other.take_outbox()[NODE], mock.MagicMock()
+    fields = msgspec.msgpack.decode(row)
+    earlier = msgspec.msgpack.encode([*fields[:7], 2, *fields[7:]])  # as release 0.3.0 wrote it
+    cursor = database.transaction().__enter__()
+    cursor.fetchall.return_value = [("other", 1, peer_id(2), earlier), ("other", 2, NODE, row)]
+    rows = NodeTable(database, "me", "10.9.9.9", lambda: 0.0).read()
+    assert rows == [row_of("other", record(1))]
 
 
 def test_a_write_that_failed_does_not_undo_a_later_one():

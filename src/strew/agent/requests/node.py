@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from strew.agent.artifacts.disk.space import Space
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.trust.trusting import Trusting
@@ -20,14 +19,12 @@ from strew.api.formats.values import (
 from strew.api.handlers.members import members_report
 from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
-from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of
-from strew.errors import DeniedError, DiskError, NotFoundError
+from strew.errors import DeniedError, NotFoundError
 from strew.net.ports.port import Identity, Port
 from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
 from strew.security.trust.anchors import KeyId
-from strew.settings.quantity import format_size
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
@@ -46,7 +43,6 @@ class NodeRequests:
         identity: Identity,
         gossip: NodeGossip,
         trusting: Trusting,
-        space: Space,
         store: DiskStore,
         hand_made: HandMade | None,
         nodes: Callable[[], Iterable[NodeReport]],
@@ -59,7 +55,6 @@ class NodeRequests:
         self._identity = identity
         self._gossip = gossip
         self._trusting = trusting
-        self._space = space
         self._store = store
         self._hand_made = hand_made
 
@@ -87,19 +82,11 @@ class NodeRequests:
                 f"the key that is to sign {reference} is not trusted here",
                 hint="push with --sign-with and a trusted key, or 'strew key trust KEY' here",
             )
-        free_bytes = await self._space.room_bytes()
-        if request.size_bytes > free_bytes:
-            raise DiskError(
-                f"not enough space for {request.name!r} on the disk that keeps what is pushed: "
-                f"{format_size(request.size_bytes)} needed, {format_size(free_bytes)} free",
-                hint="unpublish old versions with 'strew rm NAME:TAG', or set --keep",
-            )
         is_follower = follower_of([reference])
         # machines that keep versions side by side may all be away
         current = f"{name_of(reference)}:{CURRENT}"
         may_activate = self._gossip.joined_index().get(current) is not None
         follows_current = follower_of([current])
-        manifest_format: int = NEWEST_FORMAT
         namesakes = self._namesakes(reference)
         follows_namesake = follower_of(namesakes)
         distrusting = replacing = 0
@@ -107,7 +94,6 @@ class NodeRequests:
         for node in self._nodes():
             await pace.step()
             if is_follower(node.follows):
-                manifest_format = min(manifest_format, node.manifest_format)
                 has_releases = node.deployment is not None and node.deployment.layout == "releases"
                 may_activate |= node.deployment is None or has_releases
                 replacing += not has_releases and follows_namesake(node.follows)
@@ -115,10 +101,7 @@ class NodeRequests:
                     distrusting += not any(key in node.machine.trusts for key in keys)
             elif follows_current(node.follows):
                 may_activate = True
-                manifest_format = min(manifest_format, node.manifest_format)
         return CheckReport(
-            free_bytes=free_bytes,
-            manifest_format=manifest_format,
             may_activate=may_activate,
             distrusting=distrusting,
             namesake=namesakes[-1] if namesakes else "",

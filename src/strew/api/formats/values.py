@@ -317,7 +317,7 @@ class VerificationReport(msgspec.Struct, frozen=True):
 
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Body of POST /api/v1/names/{name}/{tag}: what is about to be pushed under that name. `name`
-    is that of the file or folder."""
+    is that of the file or folder. `size_bytes` is the size of a single file, and otherwise 0."""
 
     size_bytes: Count
     name: FileText
@@ -326,13 +326,8 @@ class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer if the push would be accepted."""
+    """The answer if the name may be pushed. Only the manifest tells whether the files fit."""
 
-    free_bytes: int
-    """The free space on the disk where the artifact will be kept, including what may be deleted for
-    it."""
-    manifest_format: int = 1
-    """The newest format of manifests that all nodes read which follow the name."""
     may_activate: bool = True
     """Whether some of these nodes may keep versions side by side, so that one must be activated.
     Saves asking for the list of all nodes."""
@@ -377,8 +372,6 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     up_s: float
     heard_s: float
     lease_s: float
-    manifest_format: int = 1
-    """The newest format of manifests that the node reads, as far as is known."""
     deployment: Deployment | None = None
     """What the node installs and how, as far as is known. Of a machine that is away, its last
     report."""

@@ -25,6 +25,7 @@ class Machine(Awaited, Generic[Node]):
     def on_download(self, report: SwarmNode, now: float) -> None:
         amount = report.have_chunks, report.received_bytes
         self.download.update(amount, now, is_busy=report.received_bytes_per_s > 0.0)
+        self.download.update_pause(report.have_chunks, now, is_paused=report.state == "paused")
 
 
 Roster: TypeAlias = KeyedRoster[PeerId, _M]

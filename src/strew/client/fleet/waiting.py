@@ -4,6 +4,7 @@ that a command waits for. Times are seconds of the event loop's clock.
 This module imports nothing of the HTTP API, so that `strew cp` can log in early."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -139,12 +140,24 @@ class StallTimer:
     def __init__(self, now: float) -> None:
         self.moved_s = now
         self._amount: object = None
+        self.most_chunks = 0
+        """The highest count of chunks so far. A paused download reports none."""
+        self._paused_s = math.inf
+        """When the download first paused after it had reached that count."""
 
     def update(self, amount: object, now: float, *, is_busy: bool = False) -> None:
         """Note the progress of the download. It has moved if the `amount` that it has received has
         changed, or if it is busy."""
         if is_busy or amount != self._amount:
             self._amount, self.moved_s = amount, now
+
+    def update_pause(self, have_chunks: int, now: float, *, is_paused: bool) -> None:
+        """Note whether the download is paused, after `update`. Its retries look like progress, so a
+        pause counts from the first one since the last new chunk."""
+        if have_chunks > self.most_chunks:
+            self.most_chunks, self._paused_s = have_chunks, math.inf
+        if is_paused:
+            self.moved_s = self._paused_s = min(self._paused_s, now)
 
     def idle_s(self, now: float) -> float:
         return now - self.moved_s

@@ -98,15 +98,15 @@ class PushDestination(msgspec.Struct, frozen=True):
 async def check(
     client: NodeClient, name: Name, path: Path, size_bytes: int, signatory: Signatory | None
 ) -> CheckReport:
-    """Ask whether a file or folder of that size may be pushed under that name, before any of it is
-    read. Raises DeniedError, DiskError or UnavailableError."""
+    """Ask whether a file or folder may be pushed under that name, before any of it is read; see
+    CheckRequest. Raises DeniedError or UnavailableError."""
     keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
     request = CheckRequest(size_bytes, display_name(path.name), keys)
     try:
         return await client.check(name, request)
     except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
         await client.node()
-        return CheckReport(free_bytes=0)
+        return CheckReport()
 
 
 async def check_name(client: NodeClient, name: Name, signatory: Signatory | None) -> CheckReport:

@@ -9,6 +9,7 @@ A provisional upload reuses nothing, so it is only for files of which the origin
 from __future__ import annotations
 
 import asyncio
+import stat
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system.cores import available_cores
+from strew.store.system.room import allocated_bytes
 from strew.tasks import in_thread
 
 LARGE_BYTES = 2 << 30
@@ -34,6 +36,16 @@ bytes twice, so on two cores a push of 5 GiB took 15 % longer with it."""
 RENEWAL_CHECK_S = 5.0
 
 _log = Logger(__name__)
+
+
+def single_file_bytes(path: Path) -> int:
+    """The size of a file without its holes. It is 0 for anything else, and for a path that cannot
+    be looked at, whose reading then fails with a better message."""
+    try:
+        status = path.stat()
+    except OSError:
+        return 0
+    return min(status.st_size, allocated_bytes(status)) if stat.S_ISREG(status.st_mode) else 0
 
 
 async def upload_unhashed(

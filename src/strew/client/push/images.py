@@ -1,6 +1,6 @@
 """The names under which container images are published (strew.protocol.prefetches)."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -10,12 +10,10 @@ from strew.client.naming import own_signatory, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.waves import WaveRule
 from strew.content.image import Image
-from strew.content.name_patterns import any_matches
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, UsageError
 from strew.protocol.prefetches import (
-    PREFIX,
     TAG_KEPT_S,
     TAGS_KEPT,
     Group,
@@ -44,7 +42,6 @@ async def name_for(
     image: Image,
     zone: str,
     wave: WaveRule | None,
-    second_name: Name | None,
     out: Listener,
 ) -> ImageName:
     """Choose the name that the mirrors of a zone and a wave follow. Warns if there are none: they
@@ -66,11 +63,6 @@ async def name_for(
         )
     elif not mirrors:
         out.warn(f"{nobody}; those that join later fetch the image")
-    if count := _old_followers(nodes, [str(each) for each in (name, second_name) if each]):
-        out.warn(
-            f"nodes of release 0.1.0 install a small file {PREFIX}.* for this image, and run their "
-            f"hook ({count} may do so): upgrade them, or let them follow fewer names"
-        )
     meant = [node for node in mirrors if follows(node.follows, str(name))]
     has_levels = zone and any(canonical(node.zone) != zone for node in meant)
     return ImageName(name, len(meant) if has_levels else 0)
@@ -83,15 +75,6 @@ def _missed_mirrors(nodes: Iterable[NodeReport], zone: str, image: Image) -> int
         any(map(is_mirror_pattern, node.follows)) and not follows(node.follows, name)
         for node in nodes
         if f"{canonical(node.zone)}/".startswith(f"{zone}/")
-    )
-
-
-def _old_followers(nodes: Iterable[NodeReport], references: Sequence[str]) -> int:
-    """How many nodes may be of release 0.1.0, and take one of these names for that of a file."""
-    return sum(
-        any(any_matches(node.follows, reference) for reference in references)
-        for node in nodes
-        if node.machine is None and node.manifest_format == 1
     )
 
 

@@ -104,7 +104,7 @@ async def _push_image(
     signatory = own_signatory(settings)
     connecting = _connected(request, settings, NodeClient.nodes, out, limit)
     async with connecting as (tracker, outage_policy):
-        name, to_count = await name_for(tracker, image, zone, wave, given, out)
+        name, to_count = await name_for(tracker, image, zone, wave, out)
         to = PushDestination(tracker, name, signatory, out, outage_policy)
         source, goal = ImageSource(image, given, to, limit), ImageGoal(to, given, to_count)
         ending = _ending(request, to, goal, limit)

@@ -3,7 +3,6 @@
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from strew.client.deadlines import Deadline
 from strew.client.machine.temp_folder import size_of_input, temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination, check, check_name
-from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
+from strew.client.push.head_start import LARGE_BYTES, single_file_bytes, upload_unhashed
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.local_input import LocalInput, ingested, spool_input, without_own_folders
@@ -27,12 +26,10 @@ from strew.client.remote_sources import Import
 from strew.client.source_addresses import name_in
 from strew.content.digest import ArtifactId
 from strew.content.image import Image
-from strew.content.manifest import NEWEST_FORMAT
 from strew.content.reference import Name
 from strew.errors import NotFoundError
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import SIZED_MAX, size_of
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_detached_thread
 
@@ -147,21 +144,15 @@ async def local_source(
             await allowed(path, 0)
             await spool_input(source, path, request, settings)
         kept = await in_detached_thread(without_own_folders, request.kept, settings)
-        size_bytes, starts_early = await in_detached_thread(size_of, path, kept), False
-        if size_bytes is not None:
-            checked = await allowed(path.absolute(), size_bytes)
-            reads_newest = checked.manifest_format >= NEWEST_FORMAT
-            kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
-            starts_early = checked.is_new and size_bytes >= LARGE_BYTES and path.is_file()
+        size_bytes = await in_detached_thread(single_file_bytes, path)
+        checked = await allowed(path.absolute(), size_bytes)
         priority = PriorityRequest(request.background, settings.pack)
         notice = UploadNotice(bound(tracker), name, signatory, priority)
         async with Tasks() as early:
-            if starts_early:
+            if checked.is_new and size_bytes >= LARGE_BYTES:
                 early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
             async with ingested(path, folder / "store", out, kept, known=known) as ingest:
                 await early.aclose()
-                if len(ingest.manifest.entries) > SIZED_MAX:
-                    await allowed(path.absolute(), ingest.manifest.size_bytes)
                 async with last_push(settings, name.name, ingest, request, kept) as last:
                     yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
 

@@ -28,6 +28,7 @@ from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferListener, TransferState
+from strew.client.output.text import one_line
 from strew.client.push.last_push import LastPush
 from strew.client.push.local_input import LocalInput, require_unchanged
 from strew.client.push.notice import UploadNotice
@@ -65,6 +66,11 @@ LAST_PAUSES = Backoff(0.005, 0.02)
 UPLOADING = "to upload files"
 
 VERIFYING = "the origin verifies its copy"
+
+_DISK_HINT = (
+    "check the disk there; to free space, unpublish old versions with 'strew rm NAME:TAG', or set "
+    "--keep"
+)
 
 _ERRORS: dict[str, type[StrewError]] = {
     DiskError.code: DiskError,
@@ -115,7 +121,7 @@ async def upload(
             first = await client.upload(manifest, agent.address[1], notice.name)
             # the origin connects to this machine; if a firewall prevents it, use this connection
             agent.driver.carry_out([Dial(*client.address)])
-            last = await _wait_for_origin(client, source, first, progress, agent, notice)
+            last = await _wait_for_origin(client, source, first, progress, agent, notice, out)
             if last_push and last_push.given and agent.packs.lacks_base(manifest.id):
                 out.warn(f"--base {last_push.given!r} is not the origin's last version: no patch")
             for fallback in agent.fallbacks:
@@ -179,6 +185,7 @@ async def _wait_for_origin(
     progress: TransferListener,
     agent: Process,
     notice: UploadNotice,
+    out: Listener,
 ) -> TransferReport:
     """Poll until the transfer is done. Returns its last report.
 
@@ -186,7 +193,7 @@ async def _wait_for_origin(
     """
     manifest = source.manifest
     now = asyncio.get_running_loop().time
-    timer, linked_s = waiting.StallTimer(now()), now()
+    timer, linked_s, has_warned = waiting.StallTimer(now()), now(), False
     reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, errors=())
     while report.stage != "done":
         if report.stage == "failed":
@@ -200,9 +207,13 @@ async def _wait_for_origin(
             agent.driver.carry_out([Dial(*client.address)])
             linked_s = now() + DIAL_S
         timer.update(report.have_chunks, now(), is_busy=report.stage in ("reusing", "finishing"))
+        timer.update_pause(report.have_chunks, now(), is_paused=report.stage == "paused")
+        if report.stage == "paused" and not has_warned:
+            out.warn(f"the upload is paused at origin {client.address}: {one_line(report.reason)}")
+            has_warned = True
         if timer.idle_s(now()) > waiting.UPLOAD_S:
             raise await _stalled(client, report, agent.address[1])
-        done = report.have_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
+        done = timer.most_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
         note = f"to the origin, {report.stage}" if report.stage != "fetching" else "to the origin"
         row = TransferState(
             int(done * manifest.size_bytes), manifest.size_bytes, note=note, stage="uploading"
@@ -228,7 +239,8 @@ def _pauses(report: TransferReport) -> Backoff:
 
 def _refusal(client: NodeClient, report: TransferReport) -> StrewError:
     kind = _ERRORS.get(report.code, UnavailableError)
-    return kind(f"origin {client.address}: {report.reason}", hint="see its log")
+    hint = _DISK_HINT if kind is DiskError else "see its log"
+    return kind(f"origin {client.address}: {report.reason}", hint=hint)
 
 
 async def _stalled(client: NodeClient, report: TransferReport, port: int) -> StrewError:

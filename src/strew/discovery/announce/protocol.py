@@ -190,8 +190,6 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     seen: Count = 0
     leaving: bool = False
     host: HostText = ""
-    manifest_format: Count = 1
-    """The newest format of manifests that the node can read. Release 0.1.0 does not send it."""
     deployment: Deployment | None = None
     """How the node installs versions, and which are active. None from release 0.1.0, and from
     processes that install nothing."""

@@ -61,7 +61,6 @@ class NodeRecord:
     lease_until_s: float
     allowance: TokenBucket
     rival: Rival | None = None
-    manifest_format: int = 1
     deployment: Deployment | None = None
     machine: MachineFacts | None = None
     announced_here: bool = True

@@ -479,7 +479,6 @@ def record_after(
         lease_until_s=now + lease_s,
         allowance=allowance,
         rival=rival,
-        manifest_format=announce.manifest_format,
         deployment=announce.deployment,
         machine=announce.machine,
         site_links=announce.site_links,

@@ -16,8 +16,6 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from strew.content import paths
 from strew.content.layout import Layout
 from strew.content.listing import (
@@ -54,9 +52,6 @@ from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 LISTED_MAX = 20
 """The most paths that one error names."""
 
-SIZED_MAX = 10_000
-"""The most entries whose sizes are added up before a folder is scanned."""
-
 IDENTITY_WORDS = 4
 """The number of words in a file's identity: the time of its last modification, its inode,
 its size, and the time of its last change."""
@@ -80,17 +75,16 @@ class KeptAttributes:
     `times`: of the last modification, or one time for all files (in ns), or none. `owners`: owner,
     group, set-uid bits, capabilities and extended attributes. `follows_links`: what links lead to
     is published instead of them. `any_name`: also names with what no terminal shows, which are
-    mostly accidents. `format`: the newest that all machines read which will get it. `selection`:
-    the files that are published; the others are not looked at. `own_folders` tells
-    which folders are left out because they are strew's. `archive` adds what `rsync -a` keeps:
-    owners, groups, all bits of the mode, links that lead out, and folders without selected files.
+    mostly accidents. `selection`: the files that are published; the others are not looked at.
+    `own_folders` tells which folders are left out because they are strew's. `archive` adds what
+    `rsync -a` keeps: owners, groups, all bits of the mode, links that lead out, and folders without
+    selected files.
     """
 
     times: bool | int = False
     owners: bool = False
     follows_links: bool = False
     any_name: bool = False
-    format: Format = 2
     selection: Selection = EVERYTHING
     own_folders: OwnFolders | None = None
     archive: bool = False
@@ -150,7 +144,7 @@ class ScannedInput:
         self.entries: Sequence[Entry] = list(islice(rest, FORMAT_1_ENTRIES_MAX + 1))
         """What is in the folder, or the single file."""
         if is_small := len(self.entries) <= FORMAT_1_ENTRIES_MAX:
-            self._take_format_1(kept)
+            self._take_format_1()
         if self.format == 2:
             blocks = list(pack(chain(self.entries, rest), earlier))
             self.listing, self.blocks = BlockListing(blocks), blocks if self.is_tree else ()
@@ -167,25 +161,14 @@ class ScannedInput:
     def layout(self) -> Layout:
         return Layout(self.entries)
 
-    def _take_format_1(self, kept: KeptAttributes) -> None:
-        """Describe the input in format 1 if that has all that is wanted; without times, if some
-        machine reads no other format. Machines that do not read format 2 are named by `push
-        --wait`."""
-        if kept.format == 2 and (self.entry.time_ns is not None or self.entry.owner is not None):
+    def _take_format_1(self) -> None:
+        """Describe the input in format 1 if that has all that is wanted. The id depends on the
+        format, so the same files keep their id."""
+        if self.entry.time_ns is not None or self.entry.owner is not None:
             return  # the rules look only at what is in a folder, and it may be empty
         entries = self.entries
         if rule_against_format_1(self.entry, _unusual(entries)):
-            if kept.format == 2:
-                return
-            entries = [_without_times(entry) for entry in entries]
-            root = _without_times(self.entry)
-            if rule_against_format_1(root, entries):
-                return
-            self.entry = root
-            self.notes.append(
-                "modification times are not kept: a machine that may get it reads only the format "
-                "of version 0.1.0"
-            )
+            return
         names = [entry.path for entry in entries]
         if names != sorted(names):
             order = sorted(range(len(names)), key=names.__getitem__)
@@ -594,33 +577,6 @@ def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
     return entry.is_dir(follow_symlinks=False)
 
 
-def size_of(path: Path, kept: KeptAttributes = PLAIN) -> int | None:
-    """Size of a file, or of the selected files in a folder; None if it cannot be read, which fails
-    later with a better message. Of a folder with more than SIZED_MAX entries it is a part."""
-    try:
-        if not path.is_dir():
-            return _stored_bytes(path.stat())
-        size_bytes, folders = 0, [(os.fspath(path), kept.selection.top())]
-        kept, left = replace(kept, follows_links=False), SIZED_MAX
-        while folders and left:
-            folder, match = folders.pop()
-            for name in islice(_selected_in(folder, match, kept)[0], left):
-                left -= 1
-                status = os.lstat(f"{folder}/{name}")
-                if stat.S_ISDIR(status.st_mode):
-                    folders.append((f"{folder}/{name}", match.below(name, is_folder=True)))
-                elif stat.S_ISREG(status.st_mode):
-                    size_bytes += _stored_bytes(status)
-        return size_bytes
-    except OSError:
-        return None
-
-
-def _stored_bytes(status: os.stat_result) -> int:
-    """The size of a file without its holes."""
-    return min(status.st_size, status.st_blocks * 512)
-
-
 _HIDES = "control characters, direction marks or bytes that are not UTF-8 in the name"
 
 _LEADS_NOWHERE = "a link whose target is missing"
@@ -638,10 +594,6 @@ def _unusual(entries: Sequence[Entry]) -> Sequence[Entry]:
         return entries
     chars_max = 2 * paths.DEPTH_MAX  # a shorter path cannot be too deep
     return [e for e in entries if e.target or e.extents is not None or len(e.path) > chars_max]
-
-
-def _without_times(entry: Entry) -> Entry:
-    return msgspec.structs.replace(entry, time_ns=None) if entry.time_ns is not None else entry
 
 
 def identity_of(status: os.stat_result) -> tuple[int, int, int, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -109,5 +110,6 @@ class NodeTable(SharedNodes):
         rows = []
         for writer, change, peer, record in found:
             self._read[writer] = max(change, self._read.get(writer, 0))
-            rows.append(NodeRow(writer, peer, _decoder.decode(record) if record else None))
+            with suppress(msgspec.DecodeError):  # the node's next announce replaces such a row
+                rows.append(NodeRow(writer, peer, _decoder.decode(record) if record else None))
         return rows

@@ -56,7 +56,6 @@ class SharedNode(msgspec.Struct, frozen=True, array_like=True):
     seen: int
     since_s: _Number
     heard_s: _Number
-    manifest_format: int
     deployment: Deployment | None = None
     machine: MachineFacts | None = None
     site_links: SiteLinks | None = None
@@ -204,7 +203,6 @@ def shared_node(record: NodeRecord, host: str) -> SharedNode:
         record.seen,
         record.since_s,
         record.heard_s,
-        record.manifest_format,
         record.deployment,
         record.machine,
         record.site_links,
@@ -239,7 +237,6 @@ def _record(node: SharedNode, lease_until_s: float, now: float) -> NodeRecord:
         heard_s=node.heard_s,
         lease_until_s=lease_until_s,
         allowance=full_bucket(now, slack=TRACKER_SLACK),
-        manifest_format=node.manifest_format,
         deployment=node.deployment,
         machine=node.machine,
         site_links=node.site_links,

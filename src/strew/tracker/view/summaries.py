@@ -85,7 +85,6 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         up_s=now - record.since_s,
         heard_s=max(0.0, now - record.heard_s),
         lease_s=0.0 if record.is_elsewhere else max(0.0, record.lease_until_s - now),
-        manifest_format=record.manifest_format,
         deployment=record.deployment,
         machine=record.machine,
         trouble=next(iter(troubles.values()), ""),

@@ -7,8 +7,8 @@ little of a disk is free, whoever has taken it. The cache begins to go a third a
 that other programs can write for a moment without crossing that line.
 
 Some holds give way. A repair always does. Below `keep-free`, those who download a replaced or
-unpinned version from this machine lose it. A release that does not fit also ends early downloads
-and those of mirrors.
+unpinned version from this machine lose it. A release that does not fit also ends early downloads,
+those of mirrors, and uploads whose publisher is gone.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from strew.agent.artifacts.disk.unused import Need, Unused
 from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.artifacts.running.targets import FollowedFolder
+from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.sizes import format_size
 from strew.errors import NoRoomError, StrewError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
+from strew.lifecycle.life import DISK_RETRY_S
+from strew.lifecycle.states import LifeState
 from strew.logs import Logger
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -80,6 +83,10 @@ took. It may have walked large folders, and a disk can stay short for days."""
 STATE_BYTES = 16 << 20
 """What stays free on the store's disk for the index and the names, if the cache can give it.
 On a disk that pushes have filled exactly, their names could not be saved."""
+
+INTERRUPTED_S = DISK_RETRY_S / 2
+"""An upload without a link and without a chunk for this long gives way to another download. It must
+be less than the time until that download's retry."""
 
 _FOR_DOWNLOAD = "a download needs the disk space"
 _BELOW_KEEP_FREE = "less than keep-free is free"
@@ -397,17 +404,6 @@ class Space:
             await in_thread(self._store.clean_up)
         return freed_bytes > 0 or not short_bytes
 
-    async def room_bytes(self) -> int:
-        """The size of the largest push that the store can take, if it deletes what it may."""
-        store, need = self._store, Need(_FOR_DOWNLOAD, self._folder, 0, "stored", takes_useful=True)
-
-        def count() -> int:
-            free_bytes = unused_bytes(self._folder) + store.cache.usage().size_bytes
-            kept_bytes = store.keep_free_bytes(self._folder, cached=False)
-            return free_bytes + store.lent_bytes() - kept_bytes
-
-        return max(0, await self._unused.estimate_bytes(need) + await in_thread(count))
-
     async def _short_bytes(self, folder: str, free_bytes: int) -> int:
         """What the disk of a folder lacks of `free_bytes`."""
         return max(0, free_bytes - await in_thread(lambda: unused_bytes(closest_existing(folder))))
@@ -427,14 +423,25 @@ class Space:
         return True
 
     async def _end_early(self) -> bool:
-        """End all early downloads, which frees the space of the chunks that they lack. Returns
-        whether any download was ending."""
+        """End all early downloads and interrupted uploads, which frees the space of the chunks that
+        they lack. Returns whether any download was ending."""
         for transfer in list(self._artifacts.running.values()):
             if transfer.demand.is_early:
                 self._artifacts.revoke(transfer.artifact, [HoldKind.NOTICE])
+            elif self._is_interrupted(transfer):
+                self._artifacts.revoke(transfer.artifact, [HoldKind.UPLOAD])
         is_leaving = self._artifacts.is_leaving()
         await self._artifacts.until_left()
         return is_leaving
+
+    def _is_interrupted(self, transfer: Transfer) -> bool:
+        """Whether a transfer is an upload that waits for a publisher that is not connected."""
+        return (
+            transfer.is_upload
+            and transfer.state is LifeState.FILLING
+            and self._driver.now() - transfer.progress_s > INTERRUPTED_S
+            and self._artifacts.linked(transfer.artifact).isdisjoint(transfer.demand.sources)
+        )
 
     async def _delete_replaced(self, folder: str) -> int:
         """Delete the replaced versions on the disk of a folder, and return their size."""

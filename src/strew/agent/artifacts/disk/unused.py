@@ -130,21 +130,6 @@ class Unused:
             first_that_free, need.amount, need.unit, measured(), leaves_last=need.leaves_last
         )
 
-    async def estimate_bytes(self, need: Need) -> int:
-        """What all deletions for a need would free, with the end of all early downloads. Complete
-        artifacts count with their sizes, because their folders take too long to walk."""
-        early = {key for key, one in self._artifacts.running.items() if one.demand.is_early}
-        spared = self._spared()
-        candidates = self._candidates(need, spared._replace(held=spared.held - early))
-
-        def bytes_of(candidate: DeletionCandidate) -> int:
-            if candidate.state == "complete":
-                return candidate.size_bytes
-            footprint = self._store.footprint(candidate.artifact, "bytes")
-            return footprint.own if footprint is not None else 0
-
-        return await in_thread(lambda: sum(map(bytes_of, candidates)))
-
     def _spared(self) -> _Spared:
         weak = set(filter(self._artifacts.is_weakly_held, self._artifacts.running))
         names = (
