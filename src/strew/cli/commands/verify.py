@@ -48,7 +48,7 @@ from strew.client.get.get import method_for
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import key_unless_token, listens
 from strew.client.output.listener import run_with_progress
-from strew.client.output.text import counted
+from strew.client.output.text import clean, counted
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Reference, parse_reference
@@ -353,6 +353,6 @@ def _print_damage(subject: _Subject, damage: Damage, out: Output) -> None:
         *(f"{path}: shares a damaged chunk with other files" for path in unsure),
     ]
     for line in lines[:SHOWN_MAX]:
-        out.line(f"  {line}")
+        out.line(f"  {clean(line)}")  # a newline in a file name must not begin a line
     if len(lines) > SHOWN_MAX:
         out.line(f"  and {len(lines) - SHOWN_MAX} more")
