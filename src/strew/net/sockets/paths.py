@@ -28,6 +28,10 @@ SEGMENT_BYTES = 1220
 RETRIES_MIN = 3
 """Retransmissions of one segment that are not accidental loss any more: 1.5 s on a fast path."""
 
+RETRIED_MS = 1300
+"""A little less than RETRIES_MIN retransmissions take. An older answer on the control connection
+may be from before a firewall began to drop everything."""
+
 PASSED_BYTES = 8 << 10
 """After this many acknowledged bytes large packets evidently have arrived."""
 
@@ -121,7 +125,7 @@ def loses_large(control: SendStatistics, data: SendStatistics) -> bool:
     return (
         data.retries >= RETRIES_MIN
         and data.acked_bytes < PASSED_BYTES
-        and control.answered_ms < data.answered_ms
+        and control.answered_ms < min(data.answered_ms, RETRIED_MS)
     )
 
 
