@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from strew.client.fleet import waiting
-from strew.client.fleet.roster import NAMED_MAX, Machine
+from strew.client.fleet import roster, waiting
+from strew.client.fleet.roster import NAMED_MAX
 from strew.protocol.releases import number_of
 from strew.telemetry.stragglers import PORT_CLOSED
 from tests.client.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
@@ -529,7 +529,7 @@ def test_a_push_does_not_count_machines_whose_command_failed() -> None:
 
 
 def test_the_retries_of_a_paused_download_are_no_progress() -> None:
-    machine = Machine(mock.Mock(), 0.0, waiting.StallTimer(0.0))
+    machine = roster.Machine(mock.Mock(), 0.0, waiting.StallTimer(0.0))
 
     def idle_s(now: float, state: str, have_chunks: int) -> float:
         counts = {"received_bytes": now * have_chunks, "received_bytes_per_s": have_chunks}
