@@ -6,7 +6,7 @@ import threading
 from strew.content.digest import ArtifactId, digest_of
 from strew.errors import InputChangedError, NotFoundError, UsageError
 from strew.limits.bounded import BoundedMap
-from strew.store.chunks.copy import ReadableCopy, lost_chunk
+from strew.store.chunks.copy import LocalCopy, ReadableCopy, lost_chunk
 from strew.store.chunks.states import CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.reuse.conversion import Converted
@@ -80,7 +80,8 @@ class Ranges:
             start_bytes = manifest.offset(index)
             low = max(offset_bytes - start_bytes, 0)
             high = min(end_bytes - start_bytes, manifest.lengths[index])
-            if is_checked and not (low and continues) and not places[-1].recheck(index):
+            is_hashed = not (low and continues) and (is_checked or _is_touched(places[-1], index))
+            if is_hashed and not places[-1].recheck(index):
                 raise lost_chunk(artifact, index)
             with (
                 self._catalogue.read(artifact, index, ReadableCopy.data_reader) as reader,
@@ -92,3 +93,11 @@ class Ranges:
                         self._catalogue.place_of_chunk(artifact, index).recheck(index)
                         raise lost_chunk(artifact, index)
         return b"".join(pieces)
+
+
+def _is_touched(copy: ReadableCopy, index: int) -> bool:
+    """Whether another program may have written to a chunk of a download."""
+    if not isinstance(copy, LocalCopy) or index not in copy.have:
+        return False
+    with as_disk_errors("read", copy.root):
+        return copy.placement.is_touched(copy.manifest, index)

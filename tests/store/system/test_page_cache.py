@@ -50,3 +50,9 @@ def test_a_block_that_peers_go_on_reading_stays(tmp_path: Path, dropped) -> None
                     (0, offset, BLOCK_BYTES), lambda _: nullcontext(file.fileno()), writes=writes
                 )
     assert list(dropped.values()) == [{block * BLOCK_BYTES for block in range(1, 17)}]
+
+
+def test_a_read_without_a_byte_shows_no_cached_file(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "preadv", lambda *given: 0)
+    with write_file(tmp_path / "f", KIB).open() as file:
+        assert not page_cache._is_cached(file.fileno())

@@ -404,6 +404,8 @@ class LocalCopy(ReadableCopy):
         with self.lock:
             self.state = STATES[self.state].transitions[event]
             self._manifest = None if self.state is CopyState.COMPLETE else manifest
+            if not self.is_hidden:
+                self.placement.writes = None
 
     def on_error(self, error: OSError) -> None:
         """Handle a failed call on the copy's files. If a file was missing, a download must be

@@ -30,6 +30,7 @@ from strew.store.system.folders import (
     remove_in,
 )
 from strew.store.system.linking import copy_range, have_same_content
+from strew.store.system.own_writes import OwnWrites, restore_shape
 from strew.store.system.page_cache import Trail, trail_for
 from strew.store.system.pool import FilePool, OpenFile
 from strew.store.system.posix import deallocate, write_all
@@ -325,7 +326,7 @@ class Placement(Files):
     """Files that strew may also write to. Open descriptors stay valid when the root is renamed, see
     `moving`."""
 
-    __slots__ = ("_patched_bytes", "_unsharing", "awaited", "promise", "room")
+    __slots__ = ("_patched_bytes", "_unsharing", "awaited", "promise", "room", "writes")
 
     def __init__(self, pool: FilePool, root: str, is_tree: bool) -> None:
         super().__init__(pool, root, is_tree)
@@ -335,8 +336,34 @@ class Placement(Files):
         """Admits the writes to these files."""
         self.promise: Promise | None = None
         """The space that its files were admitted with, and have not allocated yet."""
+        self.writes: OwnWrites | None = None
+        """Notices foreign writes while the files are a `.part`."""
         self._unsharing = threading.RLock()
         self._patched_bytes = 0
+
+    def watch(self, manifest: Manifest) -> None:
+        """Notice from now on what other programs write to a `.part`. The caller must then verify
+        the chunks that it has already."""
+        writes = self.writes = OwnWrites(self.folder, manifest.entries)
+        for index in range(len(manifest.entries)):
+            if self.is_shared(index) or (self.awaited is not None and self.awaited[index]):
+                continue
+            if (entry := manifest.entries[index]).kind == "file":
+                with contextlib.suppress(FileNotFoundError):  # its first use reports that
+                    if entry.extents is not None:
+                        self.restore_shape(entry)
+                    writes.note(index, self.stat(entry.path))
+
+    def restore_shape(self, entry: Entry) -> bool:
+        """See strew.store.system.own_writes."""
+        return restore_shape(entry, lambda path, flags: self._open(path, flags | OPEN_SAFELY))
+
+    def is_touched(self, manifest: Manifest, index: int) -> bool:
+        """Whether another program may have written to the files of a chunk in a `.part`."""
+        writes = self.writes
+        return writes is not None and any(
+            writes.is_touched(span.entry_index, self.stat) for span in manifest.spans(index)
+        )
 
     @contextlib.contextmanager
     def admitting(
@@ -453,15 +480,16 @@ class Placement(Files):
             (entry_index, True),
             lambda: self._open(manifest.entries[entry_index].path, _WRITE),
         )
+        write = write_all if self.writes is None else partial(self.writes.write, entry_index)
         try:
             if self.room.is_limited or keeps_times:
                 with (
                     self._writing(manifest, span, file.fd),
                     keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
                 ):
-                    write_all(file.fd, piece, inside_bytes)
+                    write(file.fd, piece, inside_bytes)
             else:
-                write_all(file.fd, piece, inside_bytes)
+                write(file.fd, piece, inside_bytes)
             self._pool.wrote(file, length_bytes)
             self.note_use(manifest, span, writes=True)
         finally:
@@ -478,18 +506,22 @@ class Placement(Files):
         """Create an awaited file with a piece of its content; False if it is there by now."""
         folder, _, name = entry.path.rpartition("/")
         mode = entry.mode & MODE_MASK | 0o600
-        try:
-            fd = os.open(name, _CREATE, mode, dir_fd=parents.fd(folder))
-        except FileExistsError:
-            return False
-        try:
-            assert self.awaited is not None
-            self.awaited[entry_index] = 0
-            if stat.S_IMODE(os.fstat(fd).st_mode) != mode:  # because of the umask
-                give_open_mode(fd, mode)
-            write_all(fd, piece, inside_bytes)
-        finally:
-            os.close(fd)
+        assert self.awaited is not None and self.writes is not None
+        folder_fd = parents.fd(folder)
+        with self.writes.lock_for(entry_index):
+            try:
+                fd = os.open(name, _CREATE, mode, dir_fd=folder_fd)
+            except FileExistsError:
+                return False
+            try:
+                self.awaited[entry_index] = 0
+                write_all(fd, piece, inside_bytes)
+                if stat.S_IMODE((status := os.fstat(fd)).st_mode) != mode:  # because of the umask
+                    give_open_mode(fd, mode)
+                    status = os.fstat(fd)
+                self.writes.note(entry_index, status)
+            finally:
+                os.close(fd)
         return True
 
     def shared_inodes(self) -> "array[int]":
@@ -542,6 +574,8 @@ class Placement(Files):
                 _copy_file(old, entry, self.patched.get(entry_index, ()), root_fd, new_name)
                 is_unedited = is_signed(self.shared, entry_index, os.fstat(old))
                 os.rename(new_name, name, src_dir_fd=root_fd, dst_dir_fd=folder_fd)
+                if self.writes is not None:
+                    self.writes.note(entry_index, os.lstat(name, dir_fd=folder_fd))
             finally:
                 os.close(old)
                 remove_in(root_fd, new_name)

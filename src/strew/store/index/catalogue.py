@@ -179,6 +179,10 @@ class Catalogue:
             copy.shares_with = linker.old_artifact
             copy.have.update(linker.chunks())
             copy.unsure.update(linker.unsure_chunks())
+        with as_disk_errors("prepare", part.placement.root), contextlib.ExitStack() as on_error:
+            on_error.callback(copy.close)
+            part.placement.watch(manifest)
+            on_error.pop_all()
         copy.have.update(verified := list(verified))
         with contextlib.suppress(OSError):  # a full disk: only the next process would miss them
             for index in verified:

@@ -17,6 +17,7 @@ from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
+from strew.store.system.own_writes import touched_error
 from strew.store.system.posix import disk_error, file_system_notes, sync_folder
 from strew.store.system.signatures import differing, unsign
 from strew.store.target import hidden, locks, parts, repair, shape, swap
@@ -69,6 +70,7 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
             parts.require_same_part(copy)
         if placement.patched:
             shape.unshare(placement, manifest, list(placement.patched))
+        require_untouched(copy)
         with folder_of(placement.root) as (folder_fd, name):
             earlier_mark = Mark.read(folder_fd, name, target_name)
             if copy.is_hidden and manifest.is_tree and earlier_mark is not None:
@@ -83,6 +85,9 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
         signatures = placement.signatures(manifest)
         if not copy.is_hidden:
             repair.require_unedited(copy)
+        if placement.writes is not None:
+            placement.writes.compare_finished(signatures)
+            _recheck_touched(copy)
         copy.set_signatures(signatures)
         _unshare_edited(copy)
         # an empty mark stays: the files were found at their place, not installed by strew
@@ -90,6 +95,33 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
             # the index has the same information
             with contextlib.suppress(OSError), folder_of(placement.root) as (folder_fd, name):
                 Mark.from_signatures(manifest, signatures).write(folder_fd, name, target_name)
+
+
+def require_untouched(copy: LocalCopy) -> None:
+    """Hash those files of a `.part` again to which another program may have written. Raises
+    DiskError if one is damaged; its wrong chunks are missing then. Raises OSError."""
+    if (writes := copy.placement.writes) is not None:
+        writes.compare_all(copy.placement.stat)
+        _recheck_touched(copy)
+
+
+def _recheck_touched(copy: LocalCopy) -> None:
+    manifest, placement = copy.manifest, copy.placement
+    if placement.writes is None or not (touched := sorted(placement.writes.touched)):
+        return
+    placement.close_files()  # those that are open may have been replaced
+    damaged = []
+    for index in touched:
+        entry = manifest.entries[index]
+        if placement.restore_shape(entry):
+            damaged.append(index)
+        placement.writes.note(index, placement.stat(entry.path))
+    chunks = {chunk for index in touched for chunk in manifest.chunks_of_file(index)}
+    lost = copy.recheck_all(sorted(chunks))
+    placement.writes.touched.difference_update(touched)
+    damaged += filter(copy.lacks, touched if lost else ())
+    if damaged:
+        raise touched_error(copy.root, manifest.entries[damaged[0]].path)
 
 
 def flush(copy: LocalCopy) -> None:

@@ -121,12 +121,16 @@ class MergingStore(DiskStore):
         change_set = self._decide_changes(survey)
         for index in change_set.new:
             placement.copy_shared(manifest, index)
+        installing.require_untouched(copy)
         merging = Merging(change_set, placement.root, self._catalogue.room, copy.part_inode)
         try:
             merging.prepare()
         except OSError:
             installing.verify_from_disk(copy)
             raise
+        assert placement.writes is not None
+        placement.writes.compare_finished(survey.signatures)
+        installing.require_untouched(copy)  # the flush may have taken long
         with placement.moving():
             placement.close_files()  # a file that is open for writing cannot be executed
             if not change_set.has_new_entries:

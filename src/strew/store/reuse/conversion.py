@@ -7,6 +7,7 @@ a kill every `.part` has an entry."""
 
 import contextlib
 from collections.abc import Callable, Iterator
+from itertools import filterfalse
 from typing import NamedTuple
 
 from strew.content.comparison import chunks_in_place
@@ -65,13 +66,20 @@ class Conversion:
         catalogue.save_download(final, kind, root)
         if kind == "held":
             collection.make_own_folder(root)
+        placement, files = provisional.placement, range(len(final.entries))
+        assert placement.writes is not None
+        # before the rename, which gives a file a new time
+        touched = [index for index in files if placement.writes.is_touched(index, placement.stat)]
         if not parts.move_part(provisional, root, final.id):
             return None
         self.is_moved = True
         if linker is not None:
             linker.compare_ends(provisional.placement, set(self._verified))
         part = parts.take_over(catalogue.pool, provisional, final, root, linker)
-        return catalogue.open_download(final, part, root, kind, linker, self._verified)
+        copy = catalogue.open_download(final, part, root, kind, linker, self._verified)
+        assert copy.placement.writes is not None
+        copy.placement.writes.touched.update(filterfalse(copy.placement.is_shared, touched))
+        return copy
 
     def release_space(self) -> None:
         """Give up the space for the provisional artifact's missing chunks, which never come."""

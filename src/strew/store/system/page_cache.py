@@ -81,7 +81,9 @@ def _is_cached(fd: int) -> bool:
     size_bytes = os.fstat(fd).st_size
     try:
         for probe in range(_PROBES, 0, -1):
-            os.preadv(fd, [bytearray(1)], size_bytes * probe // (_PROBES + 1), os.RWF_NOWAIT)
+            offset_bytes = size_bytes * probe // (_PROBES + 1)
+            if not os.preadv(fd, [bytearray(1)], offset_bytes, os.RWF_NOWAIT):
+                return False  # Linux 5.9 and 5.10 may give no byte in place of EAGAIN
     except OSError:  # also if the kernel cannot tell
         return False
     return True

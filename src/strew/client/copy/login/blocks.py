@@ -25,6 +25,7 @@ from strew.store.merge.survey import (
     indexes_of,
 )
 from strew.store.merge.tree import Tree
+from strew.store.system.own_writes import OwnWrites, restore_shape, touched_error
 from strew.store.system.posix import as_refusals, write_all
 
 if TYPE_CHECKING:
@@ -57,10 +58,11 @@ def decide(survey: Survey, doubts: Doubts | None, channel: Channel) -> None:
 
 def fill(
     stage: Tree, held: Container[int], change_set: ChangeSet, channel: Channel, rate: float | None
-) -> None:
+) -> OwnWrites:
     """Write the files that are added or replaced. The stage has unverified parts of those that are
-    `held`. `rate` limits how fast the sender sends."""
+    `held`. `rate` limits how fast the sender sends. The result is for `require_untouched`."""
     survey, entries = change_set.survey, change_set.survey.version.entries
+    writes = OwnWrites(os.path.dirname(stage.root), entries)
     files = [index for index in change_set.new if entries[index].kind == "file"]
     missing = {index: _ranges_of(index, entries[index]) for index in files}
     old = {index for index in files if _may_reuse(change_set, index)}
@@ -68,23 +70,47 @@ def fill(
     for index, blocks in _with_digests(compared, channel):
         entry, missing[index] = entries[index], []
         opening = _old_file(survey, entry) if index in old else contextlib.nullcontext(-1)
-        with opening as old_fd, _staged(stage, entry) as fd:
+        with opening as old_fd, _staged(stage, entry, index, writes) as fd:
+            writes.note(index, os.fstat(fd))
             shift = os.fstat(old_fd).st_size - entry.size_bytes if old_fd >= 0 else 0
             for (_, at, length), wanted in blocks:
                 if index in held and _block_in(fd, [at], length, wanted):
                     continue
                 if data := _block_in(old_fd, [at, at + shift] if shift else [at], length, wanted):
-                    write_all(fd, memoryview(data), at)
+                    writes.write(index, fd, memoryview(data), at)
                 else:
                     missing[index].append((index, at, length))
     if ranges := [each for index in files for each in missing[index]]:
         channel.ask("data", ranges=ranges, rate_bytes_per_s=rate)
     for index in files:
-        with _staged(stage, entries[index]) as fd:
+        with _staged(stage, entry := entries[index], index, writes) as fd:
             for _, at, length in missing[index]:
                 while length:
-                    write_all(fd, piece := channel.data(length), at)
+                    if len(piece := channel.data(length)) == entry.size_bytes:
+                        write_all(fd, piece, at)  # no earlier content is left to protect
+                    else:
+                        writes.write(index, fd, piece, at)
                     at, length = at + len(piece), length - len(piece)
+    return writes
+
+
+def require_untouched(stage: Tree, writes: OwnWrites, survey: Survey, channel: Channel) -> None:
+    """Compare the staged files to which another program may have written with the sender's digests.
+    Raises DiskError if one differs."""
+    entries = survey.version.entries
+    with contextlib.closing(stage):
+        writes.compare_all(stage.status)
+        touched = sorted(writes.touched)
+        for index in touched:
+            if restore_shape(entries[index], stage.open):
+                raise touched_error(survey.place.root, entries[index].path)
+        ranges = [each for index in touched for each in _ranges_of(index, entries[index])]
+        for index, blocks in _with_digests(ranges, channel):
+            with stage.opened(entries[index].path) as fd:
+                writes.note(index, os.fstat(fd))
+                if not all(_block_in(fd, [at], size, wanted) for (_, at, size), wanted in blocks):
+                    raise touched_error(survey.place.root, entries[index].path)
+        writes.touched.clear()
 
 
 def _ranges_of(index: int, entry: Entry) -> list[Range]:
@@ -134,13 +160,17 @@ def _block_in(fd: int, offsets: list[int], length: int, wanted: bytes) -> bytes 
 
 
 @contextlib.contextmanager
-def _staged(stage: Tree, entry: Entry) -> Iterator[int]:
+def _staged(stage: Tree, entry: Entry, index: int, writes: OwnWrites) -> Iterator[int]:
     with as_refusals(entry), stage.opened(entry.path, os.O_RDWR | os.O_CREAT) as fd:
         if entry.extents is not None:
+            writes.compare_open(index, fd)
             os.ftruncate(fd, entry.size_bytes)
+            writes.note(index, os.fstat(fd))
         yield fd
+        writes.compare_open(index, fd)
         # the merge would set them by name, and reports a failure
         with contextlib.suppress(OSError):
             os.fchmod(fd, entry.mode & 0o777 | 0o600 if stage.is_tree else 0o600)
             if entry.time_ns is not None:
                 os.utime(fd, ns=(entry.time_ns, entry.time_ns))
+        writes.note(index, os.fstat(fd))

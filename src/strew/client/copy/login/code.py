@@ -17,8 +17,8 @@ from strew.client.copy.shells import SAY_BARE, Session
 _BY_PACKAGE: Final = {
     "strew": "clocks errors",
     "strew.content": "path_patterns paths selection sizes",
-    "strew.store.system": "folders identity linking linux mounts owners posix private room "
-    "signatures temporary textfile",
+    "strew.store.system": "folders identity linking linux mounts own_writes owners posix private "
+    "room signatures temporary textfile",
     "strew.store.ingest": "own_folders",
     "strew.store.target": "hidden locks mark shared_lock",
     "strew.store.merge": "aside change_set marking merging messages metadata rules runs staging "

@@ -28,6 +28,7 @@ from strew.store.merge.rules import Merged
 from strew.store.merge.survey import Survey
 from strew.store.merge.target_paths import TargetPaths, without_new_folders
 from strew.store.merge.tree import Tree, naming_paths
+from strew.store.system.own_writes import OwnWrites
 from strew.store.system.posix import as_disk_errors, free_bytes_at, no_room_error
 from strew.store.system.room import UNLIMITED, Room
 from strew.store.target.hidden import parts_for
@@ -161,14 +162,19 @@ class _Receiving:
             merging = Merging(change_set, stage.root, room, stage.inode)
             try:
                 with as_disk_errors("write", survey.place.root):
-                    self._fill(change_set, stage, room, limits.rate_bytes_per_s)
+                    writes = self._fill(change_set, stage, room, limits.rate_bytes_per_s)
+                    blocks.require_untouched(stage, writes, survey, self._channel)
                     merging.prepare()
+                    writes.compare_finished(survey.signatures)
+                    blocks.require_untouched(stage, writes, survey, self._channel)
             except NoRoomError as error:
                 raise messages.with_remedies(error, change_set) from None
             self._channel.step()
             return merging.carry_out()
 
-    def _fill(self, change_set: ChangeSet, stage: Tree, room: Room, rate: float | None) -> None:
+    def _fill(
+        self, change_set: ChangeSet, stage: Tree, room: Room, rate: float | None
+    ) -> OwnWrites:
         with contextlib.closing(stage):
             held = staging.prune(stage, change_set)
         size_bytes, folder = change_set.new_bytes - sum(held.values()), os.path.dirname(stage.root)
@@ -176,7 +182,7 @@ class _Receiving:
             raise no_room_error(change_set.survey.place.root, size_bytes, free_bytes)
         with room.taking(folder, size_bytes), contextlib.closing(stage):
             staging.make_folders(stage, change_set)
-            blocks.fill(stage, held, change_set, self._channel, rate)
+            return blocks.fill(stage, held, change_set, self._channel, rate)
 
     def _report(self, listed: Listed, path: str, merged: Merged | None, notes: list[str]) -> None:
         """Say `fetched`, with the fields of strew.client.get.downloaded.Downloaded."""
