@@ -37,7 +37,7 @@ def test_what_no_shell_would_run_is_refused(text: str) -> None:
         ('run = "systemctl reload app"', ["systemctl reload app"]),
         ("run = ['sleep', 5]", ["sleep 5"]),
         ("run = []", []),
-        ('[node.run]\n"app:*" = ["make", "a"]\nweb = "make b"', ["make a", "make b"]),
+        ('[node.run]\n"app:*" = ["make", "a"]\n"*" = "make b"', ["make a", "make b"]),
     ],
 )
 def test_the_file_takes_a_line_a_list_or_a_table(
@@ -49,9 +49,22 @@ def test_the_file_takes_a_line_a_list_or_a_table(
     assert [command.line for command in found] == lines
 
 
+@pytest.mark.parametrize(
+    "line", ["keep = 2", 'rate-down = "100M"', 'label = ["wave=canary"]', 'rate_dwon = "1M"']
+)
+@pytest.mark.parametrize("table", ["node.run", "run"])
+def test_a_setting_below_the_table_of_hooks_is_refused(
+    tmp_path: Path, table: str, line: str
+) -> None:
+    file = tmp_path / "config.toml"
+    file.write_text(f'[{table}]\n"app:*" = ["true"]\n\n{line}\n')
+    with pytest.raises(ConfigurationError, match=f"'{line.split()[0]}' is in the table of hooks"):
+        load(environ={}, config_path=file, role="node")
+
+
 def test_what_is_no_hook_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
-    for written in ("run = 5.5e400", "run = [true]", "run = [['a']]", "run = {app = {b = 1}}"):
+    for written in ("run = 5.5e400", "run = [true]", "run = [['a']]", "run = {'*' = 2}"):
         file.write_text(written)
         with pytest.raises(ConfigurationError):
             load(environ={}, config_path=file, role="node")

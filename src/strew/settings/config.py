@@ -328,19 +328,32 @@ def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: obje
     if known in layer:
         raise ConfigurationError(f"{origin}: set twice", hint=f"also as {layer[known].origin}")
     if setting.unit == "command":
-        value = _hook_lines(value)
+        value = _hook_table(value, origin) if isinstance(value, dict) else _hook_line(value)
     parts = value if isinstance(value, list) and setting.many else [value]
     layer[known] = _Given(tuple(_text_of(setting, part, origin) for part in parts), origin)
 
 
-def _hook_lines(value: object) -> object:
-    """A hook may be a list of its words, or a table of hooks by pattern of names."""
-    if isinstance(value, dict):
-        lines = {pattern: _hook_lines(hook) for pattern, hook in value.items()}
-        return [
-            f"{pattern}: {line}" if isinstance(line, str) else line
-            for pattern, line in lines.items()
-        ]
+def _hook_table(table: Mapping[str, object], origin: Origin) -> list[str]:
+    """The hooks of a table by pattern of names. TOML puts all later lines of a file into its last
+    table, so a key that could be that of a setting is refused."""
+    lines = []
+    for pattern, hook in table.items():
+        if re.fullmatch(r"[\w-]+", pattern):
+            raise ConfigurationError(
+                f"{origin}: {quoted(pattern)} is in the table of hooks, but is no pattern NAME:TAG",
+                hint=f"move a setting above that table; for a hook, write {quoted(f'{pattern}:*')}",
+            )
+        if not isinstance(line := _hook_line(hook), str):
+            raise ConfigurationError(
+                f"{origin}: the hook of {quoted(pattern)} is not a command line",
+                hint='write a list of words, such as ["systemctl", "reload", "app"]',
+            )
+        lines.append(f"{pattern}: {line}")
+    return lines
+
+
+def _hook_line(value: object) -> object:
+    """A hook may be a list of its words."""
     if isinstance(value, list) and value and all(type(word) in (str, int) for word in value):
         return shlex.join(map(str, value))
     return value
