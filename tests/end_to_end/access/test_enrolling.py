@@ -109,6 +109,29 @@ def files_of(folder: Path) -> dict[str, bytes]:
     return {name: (folder / name).read_bytes() for name in ("tokens.json", "enrolled.jsonl")}
 
 
+def test_a_node_waits_for_the_tracker_that_has_made_its_token(computers: list[Computer]) -> None:
+    tracker, one, two, *_ = computers
+    tracker.serve()
+    token = tracker.token("--uses=2")
+    tracker.stop()
+    assert "trying again for 60 s" in two.run(*two.node_words(), code=5, STREW_JOIN_TOKEN=token)
+    one.node(STREW_JOIN_TOKEN=token)
+    tracker.serve()
+    time.sleep(5)
+    assert one.said("node at") and one.key == tracker.key
+
+
+def test_a_node_may_start_before_the_first_tracker_of_its_machine(
+    computers: list[Computer],
+) -> None:
+    machine = computers[0]
+    node = machine.start("node", "--join=127.0.0.1:7300")
+    time.sleep(10)
+    machine.start("serve")
+    time.sleep(5)
+    assert node.is_alive and machine.said("node at"), machine.lines
+
+
 @pytest.mark.story
 @pytest.mark.guard("security hole")
 def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Computer]) -> None:

@@ -9,7 +9,7 @@ from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import joining_key
+from strew.cli.inputs.credentials import joining_key, once_fleet_runs
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -91,7 +91,10 @@ async def _run(source: SettingsSource, out: Output) -> int:
         if found.deleted_token:
             out.note(f"starting without the join token: {found.deleted_token!r} does not exist")
         # after the folder is locked and writable, because a join token can be used only once
-        key = await joining_key(found) if settings.join else serving_key(settings)
+        if settings.join:
+            key = await once_fleet_runs(partial(joining_key, found), settings, out)
+        else:
+            key = serving_key(settings)
         reports = TransferReports(out)
         served = Mirrors(settings)
         with open_trusting(settings, key, settings.data_folder) as trusting:

@@ -25,7 +25,7 @@ from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import join_as_tracker
+from strew.cli.inputs.credentials import join_as_tracker, once_fleet_runs
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -119,7 +119,8 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
-        await join_as_tracker(dataclasses.replace(found, settings=settings))
+        join = partial(join_as_tracker, dataclasses.replace(found, settings=settings))
+        await once_fleet_runs(join, settings, out)
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
             reports = TransferReports(out)
