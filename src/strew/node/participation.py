@@ -7,7 +7,7 @@ from strew.discovery.announce.protocol import Holding
 from strew.limits.bounded import BoundedMap
 from strew.node.peers import Address
 from strew.protocol.messages import Have, Join, NoticeChanged, Opened, PeerId, StateChanged
-from strew.protocol.publication import HoldingState
+from strew.protocol.publication import HoldingState, reason_text
 from strew.protocol.releases import HOOK_RUNS
 from strew.swarm.haves import INDEXES_MAX
 from strew.swarm.swarm import Swarm
@@ -123,10 +123,11 @@ class Participation:
 
     def enter(self, event: StateChanged) -> bool:
         """Take the state that the agent reports; False if it is not new."""
-        if (self.state, self.reason) == (event.state, event.reason):
+        reason = reason_text(event.reason)
+        if (self.state, self.reason) == (event.state, reason):
             return False
         self.state = state_of(event)
-        self.reason, self.settled = event.reason, None
+        self.reason, self.settled = reason, None
         return True
 
     def is_starved(self, now: float) -> bool:
@@ -256,7 +257,7 @@ def inactive_holding(event: StateChanged) -> Holding | None:
         have_chunks=event.have_chunks,
         chunk_count=event.chunk_count,
         state=state_of(event),
-        reason=event.reason[:REASON_CHARS_MAX],
+        reason=reason_text(event.reason),
     )
 
 

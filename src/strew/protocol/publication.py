@@ -12,7 +12,7 @@ import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.name_patterns import PATTERN_CHARS_MAX, PATTERN_PATTERN
-from strew.content.paths import NAME_PATTERN
+from strew.content.paths import NAME_PATTERN, printable
 from strew.content.reference import REFERENCE_CHARS_MAX, REFERENCE_PATTERN
 from strew.protocol.messages import PeerId
 from strew.protocol.messages import ZoneText as ZoneText
@@ -29,7 +29,7 @@ Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Count = Annotated[int, msgspec.Meta(ge=0, le=COUNT_MAX)]
 HostText = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_.:%-]*\Z", max_length=64)]
 ReasonText = Annotated[str, msgspec.Meta(max_length=256)]
-"""Free text, such as an error message. Escape it before showing it."""
+"""Free text, such as an error message; see `reason_text`. Escape it before showing it."""
 
 PatternText = Annotated[
     str, msgspec.Meta(pattern=PATTERN_PATTERN, min_length=1, max_length=PATTERN_CHARS_MAX)
@@ -81,6 +81,11 @@ class Publication(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     name: FileText
     expires_s: Seconds = 0.0
     signatures: Signatures = ()
+
+
+def reason_text(text: str) -> str:
+    """Any text as a ReasonText. A file name in it may have bytes that no message can carry."""
+    return printable(text)[:256]
 
 
 T = TypeVar("T")

@@ -46,9 +46,8 @@ from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import spread_of
 from strew.logs import Logger
-from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.messages import StateChanged, swarm_key_of
-from strew.protocol.publication import ArtifactText, Publication
+from strew.protocol.publication import ArtifactText, Publication, reason_text
 from strew.protocol.releases import (
     HOOK_FAILED,
     HOOK_RUNS,
@@ -664,7 +663,7 @@ def _release(installed: Installed, state: ReleaseState, line: str = "") -> Relea
         artifact=installed.artifact,
         version=installed.record.version,
         state=state,
-        line=line[:REASON_CHARS_MAX],
+        line=reason_text(line),
     )
 
 

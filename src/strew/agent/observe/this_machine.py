@@ -16,7 +16,7 @@ from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
-from strew.node.participation import REASON_CHARS_MAX
+from strew.protocol.publication import reason_text
 from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -69,7 +69,7 @@ class ThisMachine:
             trusts=keys if is_listed else (),
             wire=self._protection.state,
             certified=self._protection.is_certified,
-            certificate_trouble=trouble.problem[:REASON_CHARS_MAX] if trouble else "",
+            certificate_trouble=reason_text(trouble.problem) if trouble else "",
             hand_made_until_s=self._certificate.hand_made_until_s(),
         )
 

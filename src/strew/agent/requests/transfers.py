@@ -25,6 +25,7 @@ from strew.api.formats.values import (
 from strew.api.handlers.transfers import Report
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.content.paths import printable
 from strew.content.reference import Address
 from strew.discovery.gossip.gossip import Gossip
 from strew.errors import DeniedError, NotFoundError, UsageError
@@ -125,7 +126,7 @@ class TransferRequests:
         return {
             "artifact": transfer.artifact,
             "stage": transfer.stage,
-            "reason": transfer.reason or self._swarms.reason(transfer.artifact),
+            "reason": printable(transfer.reason) or self._swarms.reason(transfer.artifact),
             "code": transfer.failure_code,
             "reused_bytes": transfer.reused_bytes,
             "fetched_bytes": transfer.fetched_bytes,

@@ -29,6 +29,7 @@ from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT, TAKES
 from strew.api.server.bodies import BODIES_BYTES_MAX, MemoryBudget, with_budget
 from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
+from strew.content.paths import printable
 from strew.content.reference import parse_name
 from strew.errors import (
     CutOffError,
@@ -791,9 +792,9 @@ def problem_response(refusal: HttpRefusal) -> web.Response:
         type=f"urn:strew:{refusal.code}",
         title=HTTPStatus(refusal.status).phrase,
         status=refusal.status,
-        detail=refusal.detail,
+        detail=printable(refusal.detail),
         code=refusal.code,
-        hint=refusal.hint,
+        hint=printable(refusal.hint),
     )
     return web.Response(
         body=msgspec.json.encode(problem),
