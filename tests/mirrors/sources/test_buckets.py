@@ -88,6 +88,7 @@ def _filled(url: str) -> bool:
     for path, content in FILES.items():
         obstore.put(store, f"x/{path}", content)
     obstore.put(store, "x/logs_$folder$", b"")
+    obstore.put(store, "void/_SUCCESS", b"")
     for folder in ("x/", "x/weights/", "x/cache/"):  # the library cannot make such keys
         put_at(f"{url}/models/{folder}")
     return True
@@ -163,6 +164,7 @@ def test_a_prefix_becomes_a_folder(endpoint: str, tmp_path: Path) -> None:
         assert push("s3://models/x", "x:2")["new_bytes"] == 0
         push("s3://models/x/config.json", "config:1", "--wait")
         assert (node.into / "config.json").read_bytes() == FILES["config.json"]
+        assert "is empty" in str(push("s3://models/void/", "x:3")["message"])
         assert "not there" in str(push("s3://nothing/x", "x:3")["message"])
 
 

@@ -32,7 +32,11 @@ from strew.settings.quantity import parse_size
 from strew.store.ingest.scanning import KeptAttributes
 
 _DIGEST = flag("--digest", "Expected digest of an https:// file or of standard input: sha256:HEX.")
-_SIZE = flag("--size", "Expected size of standard input; exit code 4 if it ends early.")
+_SIZE = flag(
+    "--size",
+    "Expected size of standard input; exit code 4 if it ends early. With 0, an empty source of any "
+    "kind may replace a version that has content.",
+)
 _HF_CACHE = flag("--hf-cache", "Publish a model (hf://) in the layout of Hugging Face's cache.")
 _FILE_NAME = flag("--file-name", "Name on the machines for the file or folder at an address.")
 _ZONE = Parameter(  # not by `flag`: STREW_ZONE is the zone of this machine

@@ -24,6 +24,7 @@ from strew.client.naming import own_signatory
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, one_line, savings
 from strew.client.push.destination import OutagePolicy, PushDestination, check_name, try_once
+from strew.client.push.empty_source import EmptySourceCheck
 from strew.client.push.goals import ActivationGoal, ImageGoal, PushGoal, StagingGoal
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.reporting import (
@@ -82,7 +83,8 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
         source, advice = await _open_source(request, settings, to, limit, stack)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(request.background, settings.pack)
-        pushing = Pushing(to, source, priority, (ending.step, *advice, goal))
+        check = EmptySourceCheck(name, expects_empty=request.size_bytes == 0)
+        pushing = Pushing(to, source, priority, (check, ending.step, *advice, goal))
         pushed = await pushing.run()
         facts = _report_published(pushed, out)
         if request.waits and len(settings.at) == 1:  # nothing can be sent again

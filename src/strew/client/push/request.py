@@ -44,8 +44,8 @@ class Push:
         is_stream = not isinstance(self.source, str)
         if self.sha256 and not (is_stream or text.lower().startswith("http")):
             raise UsageError("--digest is for https:// addresses and standard input")
-        if self.size_bytes is not None and not is_stream:
-            raise UsageError("--size is for standard input")
+        if self.size_bytes and not is_stream:
+            raise UsageError("--size is for standard input, unless it is 0")
         if self.base is not None and not (is_stream or is_path(text)):
             raise UsageError("--base is for paths and standard input")
         if self.hf_cache and not text.lower().startswith("hf://"):
@@ -54,7 +54,7 @@ class Push:
             raise UsageError("--include and --exclude are for paths and addresses")
         file_name_in(self.file_name, text)
         if is_image_address(text):
-            if self.stage or self.kept != PLAIN:
+            if self.stage or self.kept != PLAIN or self.size_bytes is not None:
                 raise UsageError("--stage and the flags for files are not for images")
             if self.background:
                 raise UsageError(
