@@ -25,7 +25,8 @@ def test_a_ticket_that_is_on_the_disk_needs_no_sharer(here: Path) -> None:
     assert strew.get(ticket, "copy").path == first.path
 
 
-def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
+@pytest.mark.guard("false success")
+def test_an_id_that_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
     fleet: Fleet, far: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Path("note").write_text("text")
@@ -37,16 +38,23 @@ def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
     fleet.serve.kill()
     monkeypatch.setattr(finding, "_answered", BoundedMap(8))
     monkeypatch.setattr("strew.client.read.reading._memory.artifacts", BoundedMap(8))
-    for ref in ("model:1", artifact):
-        with strew.open(ref, "w.bin") as file:
-            assert file.path is not None and file.read() == WEIGHTS
-        assert strew.get(ref, "in").fetched_bytes == 0
-    assert strew.wait_for("model:1") == strew.wait_for("model:*") == held
-    for pattern, after in (("note:*", None), ("model:*", held)):
-        with pytest.raises(strew.DeadlineExceededError):
-            strew.wait_for(pattern, after=after, timeout=0.2)
-    assert fsspec.filesystem("strew").isfile("model:1/w.bin")
-    assert fsspec.filesystem("strew").cat("untagged") == b"text"
+    with strew.open(artifact, "w.bin") as file:
+        assert file.path is not None and file.read() == WEIGHTS
+    assert strew.get(artifact, "in").fetched_bytes == 0
+    assert fsspec.filesystem("strew").isfile(f"{artifact}/w.bin")
+    with monkeypatch.context() as patch:
+        patch.setattr(finding, "FIRST_ANSWER_S", 0.0)
+        patch.setattr("strew.client.fleet.waiting.TRACKER_S", 0.0)
+        for call in (
+            lambda: strew.get("model:1", "in"),
+            lambda: strew.open("model:1", "w.bin"),
+            lambda: strew.wait_for("model:*"),
+            lambda: fsspec.filesystem("strew").cat("untagged"),
+        ):
+            with pytest.raises(strew.UnavailableError):
+                call()
+        with pytest.raises(strew.DeadlineExceededError):  # a follower outlasts the outage
+            strew.wait_for("model:*", after=held, timeout=0.3)
     with pytest.raises(strew.DeadlineExceededError, match="cannot be reached"):
         strew.open("note:1", timeout=0.3)
 

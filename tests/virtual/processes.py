@@ -49,7 +49,7 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (access, "_lent", lambda _: BoundedMap(64)),
     (access, "_silent", lambda _: BoundedMap(64)),
     (finding, "_answered", lambda _: BoundedMap(64)),
-    (finding, "_last_used", lambda _: BoundedMap(64)),
+    (finding, "_positions", lambda _: BoundedMap(64)),
     (reading, "_memory", lambda _: reading._Memory()),
     (paths, "_small_sockets", lambda _: weakref.WeakSet()),
     (spool, "_OWN_PREFIX", lambda process: f"spool-{process.pid:x}-"),

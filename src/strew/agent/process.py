@@ -96,6 +96,7 @@ class Process:
             network.site,
             network.machine,
             self.fallbacks,
+            self.trackers,
         )
         self.readings = Readings(
             self.settings,

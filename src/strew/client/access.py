@@ -6,7 +6,7 @@ is kept only in memory. With any other token, chunks come over HTTP.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
@@ -39,7 +39,7 @@ OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
 
 SILENT_S: Final = 60.0
 """How long this machine answers in place of trackers that have not answered in time. Lower: a
-program that opens many files waits more often; higher: it learns later that a tag has moved."""
+program that opens many files waits more often; higher: it returns to the tracker later."""
 
 LENT_S: Final = 60.0
 """How long a program reuses a tracker's answer about the fleet key. Lower: more requests; higher:
@@ -221,10 +221,12 @@ class Access:
         """The nodes that are asked first, and in place of a tracker that does not answer."""
         return list(self.sources) or nodes_here(self.key)
 
-    async def snapshots(self, clients: Clients) -> list[tuple[NodeClient, NodeSnapshot]]:
-        """The own nodes that answer, each with its state."""
+    async def snapshots(
+        self, clients: Clients, nodes: Iterable[Address] | None = None
+    ) -> list[tuple[NodeClient, NodeSnapshot]]:
+        """Those of these nodes that answer, by default of the own ones, each with its state."""
         found = []
-        for address in self.own_nodes():
+        for address in self.own_nodes() if nodes is None else nodes:
             with suppress(StrewError):
                 node = self.client_at(clients, address)
                 found.append((node, await node.node()))

@@ -93,14 +93,14 @@ async def connected(
         ]
         trackers, is_one = TrackerChoice(clients), len(clients) == 1
         greet = partial(_greet, clients[0]) if is_one else trackers.choose
-        if waits is not None and any(map(_may_restart, addresses)):
+        if waits is not None and any(map(may_restart, addresses)):
             await waits(greet)
         elif waits is not None or not is_one:  # later steps wait for a tracker that has answered
             await greet()
         yield clients[0] if is_one else FailoverClient(trackers)
 
 
-def _may_restart(address: Address) -> bool:
+def may_restart(address: Address) -> bool:
     """Whether a process may be restarting at an address. False for an unusual port of this machine
     at which no process is known to have listened."""
     is_usual = not is_loopback(address) or address.port == TRACKER_PORT

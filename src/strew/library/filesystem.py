@@ -15,9 +15,10 @@ does so for any OSError. So an outage, and a version that is gone, are errors of
 
 import errno
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from glob import has_magic
 from itertools import accumulate
 from typing import Any, cast
@@ -32,7 +33,7 @@ from strew.client.connection import Found
 from strew.client.deadlines import Deadline
 from strew.client.read.reading import Located, locate
 from strew.client.read.tree import NoEntryError
-from strew.client.versions.finding import patiently, versions_here
+from strew.client.versions.finding import ask_fleet, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
 from strew.errors import NotFoundError, StrewError
@@ -41,7 +42,6 @@ from strew.library.arrow import teach_pyarrow
 from strew.library.calls import Operation, Reporter
 from strew.library.file import File, file_in
 from strew.library.options import Options, settings_of
-from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 
 FSSPEC_KEYWORDS = frozenset(
@@ -282,18 +282,9 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return _Files(*self._version_of(tagged))
         return _Names(self._references(self._settings))
 
-    def _references(self, settings: Settings, wanted: Collection[str] = ()) -> list[str]:
-        """All names. During an outage those of `wanted` that are on this machine will do."""
-
-        access = Access.of(settings)
-
-        async def here(outage: StrewError) -> list[Publication]:
-            if found := await versions_here(access, lambda at: at.reference in wanted):
-                return found
-            raise outage
-
-        async def names() -> list[Publication]:
-            return await access.ask(lambda client: client.names(), here)
+    def _references(self, settings: Settings) -> list[str]:
+        """All names."""
+        names = partial(ask_fleet, Access.of(settings), lambda client: client.names())
 
         async def work(_out: Reporter, limit: Deadline) -> list[str]:
             return [record.reference for record in await patiently(names, settings.at, limit)]
@@ -319,7 +310,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         if not rest or meanings_of_path(rest):
             return path
         names = _beginnings(rest)
-        references = self._references(settings, {f"{name}:{LATEST}" for name in names})
+        references = self._references(settings)
         for name in names:
             if not any(reference.startswith(f"{name}/") for reference in references):
                 if f"{name}:{LATEST}" in references:

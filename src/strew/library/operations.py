@@ -29,7 +29,7 @@ from strew.client.push.push import run_push
 from strew.client.push.request import Push, is_path, times_of
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.waves import parse_share, parse_waves
-from strew.client.versions.finding import find_newest, patiently
+from strew.client.versions.finding import find_current, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.image import is_image_address
 from strew.content.name_patterns import matches
@@ -368,14 +368,15 @@ def wait_for(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Arrived]:
-    """Wait until a version is published and this machine has it, and hold its files.
+    """Wait until a version is the current one and this machine has it, and hold its files.
 
     They come from this machine's node, or are downloaded if no node here follows the name.
 
     Args:
-        ref: NAME:TAG, or a pattern such as "policy:*". Of the versions that match, the one that was
-            published last counts.
-        after: An earlier result, to wait for a later version; or an id, to wait for another one.
+        ref: NAME:TAG, or a pattern such as "policy:*". A pattern means the version that is active
+            for this machine, or the last published one of a name that was never activated.
+        after: An earlier result or an id, to wait for another version. After a rollback, that is
+            an older one.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
         **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
@@ -403,25 +404,25 @@ def wait_for(
         )
 
     def is_wanted(found: Found) -> bool:
-        if isinstance(after, Arrived) and after._version and found.publication is not None:
-            return found.publication.version > after._version
-        return found.artifact != known
+        is_retagged = isinstance(after, Arrived) and found.reference != after.reference
+        return found.artifact != known or is_retagged
 
     async def work(out: Reporter, limit: Deadline) -> Arrived:
         async def find() -> tuple[Reference, Found]:
             state = f"{ref} is not published" if after is None else f"{ref} has no next version"
+            if pattern and after is None:
+                state += ", or not activated"
             limit.reached = lambda: Reached(state)
             if not pattern:
                 return await version_found(ref, settings, limit)
-            newest = partial(find_newest, Access.of(settings), pattern)
-            found = await patiently(newest, settings.at, limit)
+            current = partial(find_current, Access.of(settings), pattern)
+            found = await patiently(current, settings.at, limit)
             return found.artifact, found
 
-        reference, found = await published(find, is_wanted)
+        reference, found = await published(find, is_wanted, outlasts_outages=after is not None)
         got = await arrival(reference, found, settings, out, limit)
         path = Arrived(_loadable(got.path))
         path.reference, path.artifact, path._release = found.reference, found.artifact, got.release
-        path._version = found.publication.version if found.publication is not None else 0
         return path
 
     return Operation(work, progress, timeout)

@@ -49,7 +49,6 @@ class Arrived(PosixPath):
 
     reference: str = ""
     artifact: str = ""
-    _version: int = 0
     _release: Callable[[], None] | None = None
 
     def release(self) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -63,6 +63,17 @@ HOOK_RUNS = "its hook runs"
 HOOK_FAILED = "its command "
 """How the reason of a failed node begins if it has the files, and its hook has failed. Released
 trackers and hooks recognise such a reason by these words. Users see it `reworded`."""
+
+
+class Position(NamedTuple):
+    """What decides the waves that a machine is in: its label `wave`, and its number."""
+
+    wave: str
+    number: int
+
+
+NOWHERE: Final = Position("", NUMBERS)
+"""The position of a machine that is in no wave but the one of all machines."""
 
 
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

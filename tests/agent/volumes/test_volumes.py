@@ -102,6 +102,23 @@ def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Membe
     assert [copies(node.data) for node in (first, second, idle)] == [1, 1, 0]
 
 
+@pytest.mark.guard("false success")
+def test_current_is_the_version_that_is_active_for_the_machine(fleet: Members) -> None:
+    flags = ("--follow", "model:*", "--layout", "releases")
+    nodes = member(fleet, "canary", *flags, "--label", "wave=canary"), member(fleet, "other")
+    fleet.env["STREW_AT"] = fleet.machines["serve"].at
+    fleet.all_know()
+    old = push(fleet, "model:1", 1)
+    new = make_file(fleet.folder / "source/model/weights", 100, 2).read_bytes()
+    for volume, words, expected in (
+        ("a", "push source/model model:2 --stage --wait", [old, old]),
+        ("b", "activate model:2 --waves canary", [new, old]),
+        ("c", "rollback model:2", [old, old]),
+    ):
+        assert fleet.call(*words.split()).code == 0
+        assert [weights(node, volume, "model:current").read_bytes() for node in nodes] == expected
+
+
 @pytest.mark.parametrize("flags", [(), ("--follow", "model:*")], ids=["asked", "followed"])
 def test_a_volume_keeps_its_version_until_it_is_released(
     fleet: Members, flags: tuple[str, ...]

@@ -1,5 +1,6 @@
 """`strew get` with a token for reading, and without the fleet key."""
 
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from strew.client.chunks import reader
+from strew.client.fleet.waiting import RESTART_S
 from strew.fleet_key import FleetKey
 from strew.security.certificates.own import has_enrolled
 from strew.security.trust.keys import member_key
@@ -114,27 +116,42 @@ def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
         assert refused.code == 6 and "does not include web:1" in refused.err
         until(lambda: has_enrolled(node.data) and has_enrolled(second.data), "their certificates")
         first.running.kill()
-        during = get("app:1", "-o", "two")
-        assert during.code == 0 and "last known version" in during.err, during.err
-        lacking = get("app:2")
-        assert lacking.code == 5 and f"{node.at} lacks app:2, or does not accept" in lacking.err
+        assert get("app:1", "-o", "two").code == 5
+        assert get("app:1", "-o", "two", "--at", node.at).code == 0
 
 
 @pytest.mark.guard("false success")
 @pytest.mark.virtual
-@pytest.mark.parametrize("is_removed", [False, True])
-def test_an_earlier_download_is_confirmed_without_a_tracker_unless_it_is_known_to_be_removed(
-    tmp_path: Path, is_removed: bool
-) -> None:
+def test_a_name_waits_for_its_tracker_and_an_id_needs_none(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         serve = fleet.tracker("serve")
+        node = fleet.member("node", by=[serve.at], follow="app:*")
         fleet.env["STREW_AT"] = serve.at
-        fleet.publish(make_file(tmp_path / "source/app", 1000), "app:1", serve)
+        artifact = fleet.publish(make_file(tmp_path / "source/app", 1000), "app:1", serve)
+        node.done(artifact, within_s=60)
         assert fleet.call("get", "app:1").code == 0
-        if is_removed:
-            assert (fleet.call("rm", "app:1").code, fleet.call("get", "app:1").code) == (0, 3)
         serve.running.kill()
-        assert fleet.call("get", "app:1").code == (5 if is_removed else 0)
+        began_s = time.monotonic()
+        assert fleet.call("get", artifact).code == 0
+        assert time.monotonic() - began_s < 5
+        assert fleet.call("get", "app:1").code == 5
+        assert time.monotonic() - began_s > RESTART_S
+        waiting = fleet.start("get", "app:1", "-o", "later")
+        time.sleep(5)
+        serve.start()
+        assert waiting.event("result", within_s=60)["artifact"] == artifact
+
+
+@pytest.mark.virtual
+def test_a_node_of_a_fleet_without_a_tracker_says_what_a_name_means(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        first = fleet.member("first")
+        node = fleet.member("node", by=[first.at], follow="app:*")
+        fleet.all_know()
+        node.done(fleet.publish(make_file(tmp_path / "a/app", 1000), "app:1", first), within_s=60)
+        first.running.kill()
+        for words in (("--at", node.at), ("--from", node.at), ("--at", first.at)):
+            assert fleet.call("get", "app:1", *words).code == 0, words
 
 
 @pytest.mark.virtual

@@ -215,6 +215,11 @@ class Trackers:
         return tuple(str(address) for address in self.addresses)
 
     @property
+    def are_none(self) -> bool:
+        """Whether the fleet has no tracker: none is configured, or only nodes have answered."""
+        return not self.addresses or (bool(self.plain_nodes) and self.answering is None)
+
+    @property
     def is_listening(self) -> bool:
         """Whether the event stream of a tracker is open."""
         return bool(self._stream_ids)

@@ -12,6 +12,7 @@ from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossiping import Gossiping
 from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.fleet.trackers import Trackers
 from strew.agent.observe.this_machine import ThisMachine
 from strew.api.client.arriving import Arriving
 from strew.content.digest import ArtifactId
@@ -33,6 +34,7 @@ class PeerRequests:
         site: SiteReporter,
         machine: ThisMachine,
         fallbacks: Fallbacks,
+        trackers: Trackers,
     ) -> None:
         self._settings = settings
         self._driver = driver
@@ -40,6 +42,7 @@ class PeerRequests:
         self._site = site
         self._machine = machine
         self._fallbacks = fallbacks
+        self._trackers = trackers
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -53,6 +56,7 @@ class PeerRequests:
             if not part.listed:  # else a push of these files would take the cache for its origin
                 del facts["swarms"][part.artifact]
         facts["follows"] = self._settings.follow
+        facts["has_tracker"] = not self._trackers.are_none
         facts["fallbacks"] = list(self._fallbacks)
         facts["site_links"] = self._site.site_links()
         return facts | {"dht_open": self._settings.dht_open, "machine": self._machine.facts()}

@@ -24,10 +24,11 @@ from strew.agent.trust.eviction import FleetKeyReplacement
 from strew.agent.trust.trusting import Trusting
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
+from strew.api.formats.current import takes_part
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
-from strew.protocol.releases import DeploymentChanged
+from strew.protocol.releases import NOWHERE, Deployment, DeploymentChanged, Position, number_of
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
@@ -157,6 +158,12 @@ class NodeProcess(MemberProcess):
         """Leave out the joined trackers, because their event streams tell of a new key."""
         return recorded
 
+    def _position(self, name: str) -> Position:
+        """The position of this machine in the rollouts of a NAME."""
+        if not takes_part(self.settings.follow, self.names.index(), name):
+            return NOWHERE
+        return Position(Deployment(labels=self.settings.label).wave, number_of(self.identity.node))
+
     async def _restore_holds(self) -> None:
         """Hold what pods have mounted, and answer their driver from now on."""
         volumes = Volumes(
@@ -164,7 +171,7 @@ class NodeProcess(MemberProcess):
             self.store,
             self.swarms,
             self.artifacts,
-            Resolver(self.names, self.trackers, self.trusting),
+            Resolver(self.names, self.trackers, self.trusting, self._position),
             self._gossip,
             self.follower,
         )

@@ -2,17 +2,21 @@
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
 from strew.agent.volumes.calls import Take
+from strew.api.client.client import NodeClient
+from strew.api.formats.current import current_of, is_current
 from strew.content.name_patterns import any_matches
 from strew.content.reference import Link, Name, parse_reference
 from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
 from strew.logs import Logger
 from strew.protocol.publication import Publication
+from strew.protocol.releases import Position, is_active_name
 
 TRACKERS_WITHIN_S = 1.0
 """How long the trackers may take to say what a name means. Lower: a busy one is passed over, and a
@@ -24,7 +28,15 @@ _log = Logger(__name__)
 class Resolver:
     """Answers from the names that this node knows, so it also works while all trackers are away."""
 
-    def __init__(self, names: KnownNames, trackers: Trackers, trusting: Trusting) -> None:
+    def __init__(
+        self,
+        names: KnownNames,
+        trackers: Trackers,
+        trusting: Trusting,
+        position: Callable[[str], Position],
+    ) -> None:
+        """`position` gives that of this machine in the rollouts of a NAME."""
+        self._position = position
         self._names = names
         self._trackers = trackers
         self._trusting = trusting
@@ -58,7 +70,11 @@ class Resolver:
             )
         if not take.is_repeated:
             self._is_current = await self._ask_trackers(name)
-        record = self._names.index().named(str(name))
+        names = self._names.index()
+        record = names.named(str(name))
+        if is_current(str(name)):
+            current = current_of(names, str(name), self._position(name.name))
+            record = current.record if current is not None else record
         if record is None:
             unsure = "" if self._is_current else ", as far as is known while no tracker answers"
             raise NotFoundError(f"{name} is not published{unsure}")
@@ -74,7 +90,7 @@ class Resolver:
             async with asyncio.timeout(TRACKERS_WITHIN_S):
                 for tracker in sorted(trackers.names, key=lambda it: it != trackers.answering):
                     try:
-                        record = await trackers.client(tracker).resolve(name)
+                        records = await _records_of(name, trackers.client(tracker))
                     except NotFoundError:
                         return True
                     except StrewError:
@@ -82,9 +98,19 @@ class Resolver:
                     break
                 else:
                     return not trackers.names
-            if self._trusting.admits(record):
-                self._names.add(record)
-            elif self._names.index().get(record.reference) is None:
-                self._trusting.require(record, clocks.unix_s())  # raises the reason
+            for record in records:
+                if self._trusting.admits(record):
+                    self._names.add(record)
+                elif record.reference == str(name) and self._names.index().get(str(name)) is None:
+                    self._trusting.require(record, clocks.unix_s())  # raises the reason
             return True
         return False
+
+
+async def _records_of(name: Name, tracker: NodeClient) -> list[Publication]:
+    """The records that decide what a name means. For `NAME:current` those of waves do too."""
+    if not is_current(str(name)):
+        return [await tracker.resolve(name)]
+    return [
+        record for record in await tracker.deciding(str(name)) if is_active_name(record.reference)
+    ]

@@ -556,6 +556,11 @@ class NodeClient(Connection):
         """All names, oldest publication first."""
         return await self._get_json("/api/v1/names", list[Publication])
 
+    async def deciding(self, pattern: str) -> list[Publication]:
+        """The records that decide which version of a pattern is the current one."""
+        path = f"/api/v1/names?{OF_NAME}={quote(pattern, safe='')}"
+        return await self._get_json(path, list[Publication])
+
     async def gossip_names(self) -> list[Publication]:
         """Names by gossip."""
         return await self._get_json("/api/v1/gossip/names", list[Publication])

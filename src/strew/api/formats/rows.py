@@ -29,6 +29,7 @@ from strew.protocol.releases import (
     HOOK_FAILED,
     RELEASES_MAX,
     Deployment,
+    Position,
     Release,
     ReleaseState,
     applies,
@@ -185,12 +186,14 @@ class NameRecords:
             if patterns not in self._flat:
                 self._flat[patterns] = self._newest_followed(patterns)
             return self._flat[patterns]
+        return self.pointer_for(patterns, machine.position)
+
+    def pointer_for(self, patterns: tuple[str, ...], position: Position) -> Publication | None:
+        """The pointer that decides what is active for a follower with these patterns."""
         if patterns not in self._followed:
             self._followed[patterns] = self._followed_pointers(patterns)
-        for record in self._followed[patterns]:
-            if applies(record.reference, machine.wave, machine.number):
-                return record
-        return None
+        found = (r for r in self._followed[patterns] if applies(r.reference, *position))
+        return next(found, None)
 
     def _newest_followed(self, patterns: tuple[str, ...]) -> Publication | None:
         """The record that a machine with these patterns installs. With the layout `flat`, the last
@@ -218,7 +221,7 @@ class NameRecords:
         if release is None and machine.leaves_out(record):
             return None
         state, reason = machine.state_of(record, release)
-        wanted_tag = self._wanted_tag(node, record)
+        wanted_tag = self.tag_for(node.follows, record)
         active = release if release is not None and not release.is_refused else None
         active_tag = self._active_tag(active, record, wanted_tag)
         if state != "pending" and active_tag and wanted_tag not in ("", active_tag):
@@ -228,7 +231,7 @@ class NameRecords:
             id=node.id,
             address=machine.address,
             host_name=_host_name(node),
-            wave=machine.wave,
+            wave=machine.position.wave,
             layout=machine.deployment.layout,
             reference=record.reference,
             wanted=record.artifact,
@@ -249,13 +252,13 @@ class NameRecords:
             ),
         )
 
-    def _wanted_tag(self, node: NodeReport, record: Publication) -> str:
-        """The tag that is wanted on a machine. The follower of a series may have its own."""
+    def tag_for(self, patterns: tuple[str, ...], record: Publication) -> str:
+        """The tag that a record means to a follower. That of a series may have its own."""
         tag = self.tag_of(record)
-        if follows(node.follows, record.reference):
+        if follows(patterns, record.reference):
             return tag
         alike = tag, *self._tags.of_artifact(record.artifact)
-        return next((own for own in alike if follows(node.follows, f"{self.name}:{own}")), tag)
+        return next((own for own in alike if follows(patterns, f"{self.name}:{own}")), tag)
 
     def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
         """The tag of the active version. A machine that has acted on the wanted record has its tag,
@@ -276,7 +279,7 @@ class _Machine:
         self.node = node
         self.deployment = deployment = node.deployment or _UNKNOWN
         self.address = str(Address(node.host, node.port))
-        self.wave, self.number = deployment.wave, number_of(node.id)
+        self.position = Position(deployment.wave, number_of(node.id))
         self.by_name: dict[str, list[Release]] = {}
         for release in deployment.releases:
             self.by_name.setdefault(release.name, []).append(release)

@@ -561,6 +561,8 @@ class NodeSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     swarms: dict[str, dict[str, Any]] = {}
     inactive: dict[str, dict[str, Any]] = {}
     fallbacks: tuple[Fallback, ...] = ()
+    has_tracker: bool = True
+    """False if the node knows that its fleet has none."""
 
 
 class TargetGroup(msgspec.Struct, frozen=True):

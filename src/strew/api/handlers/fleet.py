@@ -12,6 +12,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.client.client import Clients
+from strew.api.formats.current import deciding_records, patterns_by_name
 from strew.api.formats.releases import ReleaseReport, releases_of
 from strew.api.formats.rows import (
     ROWS_MAX,
@@ -43,6 +44,8 @@ from strew.api.server.gate import Handler, limit_of_caller, reference_of
 from strew.api.server.loop_turns import LongWorkQueue, encoding, encoding_with, send_json
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
+from strew.content.name_patterns import parse_pattern
+from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
@@ -186,8 +189,15 @@ class FleetHandlers:
 
     # --- names -----------------------------------------------------------------------------------
 
-    async def _names(self, _request: web.Request) -> web.Response:
-        return json_response(self._fleet.names())
+    async def _names(self, request: web.Request) -> web.Response:
+        if OF_NAME not in request.query:
+            return json_response(self._fleet.names())
+        index = self._fleet.index
+        records: list[Publication] = []
+        for pattern in patterns_by_name(index, parse_pattern(request.query[OF_NAME])):
+            has_all_tags = may_read_all_tags(name_of(pattern))
+            records += deciding_records(index, pattern, has_all_tags=has_all_tags)
+        return json_response(records)
 
     async def _gossip_names(self, request: web.Request) -> web.Response:
         if ACCESS in request.query:

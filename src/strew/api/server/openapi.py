@@ -170,7 +170,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "contents": DescribedOperation(
         "The files of an artifact, and what it shares with other versions.", ContentsReport
     ),
-    "names": DescribedOperation("All names.", list[Publication]),
+    "names": DescribedOperation(
+        "All names, or the records that decide which version of a pattern is current.",
+        list[Publication],
+        query=(OF_NAME,),
+    ),
     "resolve": DescribedOperation("The artifact that a name stands for.", Publication),
     "swarm": DescribedOperation(
         "The nodes of an artifact's swarm, and what each has.", SwarmReport

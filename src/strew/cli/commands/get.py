@@ -125,6 +125,7 @@ async def get(
         sources=named,
         procedure=AND_SERVE if stay else DOWNLOAD,
         has_deadline=within is not None,
+        waits_for_restart=True,
     )
     async with interruptible(), AsyncExitStack() as running:
         async with deadline(deadline_in(within)):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from strew.api.client.client import NodeClient
 from strew.api.formats.error_codes import error_kind
 from strew.api.formats.places import signature_of
-from strew.client.access import Access
+from strew.client.access import OUTAGE, Access
 from strew.client.connection import Found
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet.waiting import START_S, retrying
@@ -52,7 +52,10 @@ class Arrival(NamedTuple):
 
 
 async def published(
-    find: Callable[[], Awaitable[tuple[Reference, Found]]], is_wanted: Callable[[Found], bool]
+    find: Callable[[], Awaitable[tuple[Reference, Found]]],
+    is_wanted: Callable[[Found], bool],
+    *,
+    outlasts_outages: bool,
 ) -> tuple[Reference, Found]:
     """Call `find` until it gives a version that is wanted."""
 
@@ -62,7 +65,8 @@ async def published(
             raise NotFoundError(f"{found.shown} is not the version that is waited for")
         return reference, found
 
-    return await retrying(wanted, (NotFoundError,), math.inf, pauses=NAME_PAUSES)
+    errors = (NotFoundError, *OUTAGE) if outlasts_outages else (NotFoundError,)
+    return await retrying(wanted, errors, math.inf, pauses=NAME_PAUSES)
 
 
 async def arrival(
@@ -160,11 +164,12 @@ def _require_in_place(installed: OnDisk, found: Found) -> None:
 async def _at_follower(found: Found, access: Access, out: Listener) -> OnDisk | None:
     """Where a node of this machine that follows the name has installed it. Only the fleet key can
     check what a node says of that."""
-    if (key := access.key) is None:
+    if (key := access.key) is None or found.publication is None:
         return None
+    references = found.reference, found.publication.reference
     async with access.clients() as clients:
         for node, state in await access.snapshots(clients):
-            if found.reference and follows(state.follows, found.reference):
+            if any(follows(state.follows, reference) for reference in references):
                 with closing(out.progress()) as progress:
                     if (on_disk := await _installed(node, found, key, progress)) is not None:
                         return on_disk

@@ -3,12 +3,15 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from strew.client.access import Access
 from strew.client.chunks.reader import FETCHING_S, chunk_reader
-from strew.client.connection import Found
+from strew.client.connection import Found, may_restart
 from strew.client.deadlines import Deadline
+from strew.client.fleet.patience import until_answered
+from strew.client.fleet.waiting import RESTART_S
 from strew.client.get.download import Job
 from strew.client.get.downloaded import Downloaded
 from strew.client.get.http_method import HttpMethod
@@ -21,7 +24,7 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.client.versions.finding import patiently
 from strew.client.versions.records import remember_name, remembered_manifest
 from strew.content.manifest import Manifest
-from strew.content.reference import is_ticket, parse_reference
+from strew.content.reference import Link, Name, is_ticket, parse_reference
 from strew.content.selection import EVERYTHING
 from strew.errors import UsageError
 from strew.settings.settings import Settings
@@ -132,7 +135,11 @@ async def _find_published(
     """Find a name or an id. Raises ConfigurationError if the token is not enough."""
     reference = parse_reference(request.reference)
     access = replace(Access.of(settings, reference), sources=request.sources, keeper=running)
-    found, manifest = await request.procedure.find(access, reference, out)
+    find = partial(request.procedure.find, access, reference)
+    is_name = isinstance(reference, Name | Link)
+    if request.waits_for_restart and is_name and any(map(may_restart, access.settings.at)):
+        find = partial(until_answered, find, out, RESTART_S)
+    found, manifest = await find()
     return await running.enter_async_context(method_for(access, found, manifest))
 
 

@@ -23,11 +23,9 @@ from strew.tasks import in_thread
 class Procedure:
     """Downloads from this machine's node for as long as that sends, and else from others."""
 
-    async def find(
-        self, access: Access, reference: Reference, out: Listener
-    ) -> tuple[Found, Manifest]:
+    async def find(self, access: Access, reference: Reference) -> tuple[Found, Manifest]:
         """Find a published version and its manifest. Raises StrewError."""
-        found = await find_version(access, reference, out.warn)
+        found = await find_version(access, reference)
         return found, await find_manifest(access, found)
 
     async def run(self, job: Job, out: Listener, running: AsyncExitStack) -> Downloaded:
@@ -66,11 +64,9 @@ class _AndServe(Procedure):
     """Serves the artifact after the download. So it needs the fleet key, verifies all files, and
     joins the swarm even if this machine's node has the artifact."""
 
-    async def find(
-        self, access: Access, reference: Reference, out: Listener
-    ) -> tuple[Found, Manifest]:
+    async def find(self, access: Access, reference: Reference) -> tuple[Found, Manifest]:
         await access.require_key("to serve others")
-        version = await super().find(access, reference, out)
+        version = await super().find(access, reference)
         if access.key is None:
             raise ConfigurationError(
                 "in a locked fleet, a read token and the fleet key are not enough to serve others",

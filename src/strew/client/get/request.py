@@ -46,6 +46,8 @@ class Get:
     sources: tuple[Address, ...] = ()
     has_deadline: bool = False
     """Whether a hub that is away is waited for without a limit, as the caller has one."""
+    waits_for_restart: bool = False
+    """Whether to wait for a tracker that restarts. A program does that around the download."""
     procedure: Procedure = DOWNLOAD
     bookkeeping: Bookkeeping = IN_DATA_FOLDER
     wording: Wording = FLAGS

@@ -1,7 +1,8 @@
 """Finds the version that a reference means, and its manifest.
 
-What is on this machine is found without the tracker. A program may run for weeks, and an outage
-must not end it, so it repeats other requests until the tracker is back."""
+Only the fleet can say what a name means now, so a name needs the tracker, or a node of a fleet
+without one. An id that is on this machine needs neither. A program may run for weeks, and an outage
+must not end it, so it repeats its requests until the tracker is back."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -10,20 +11,31 @@ from typing import TypeVar
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
+from strew.api.formats.current import (
+    Current,
+    current_of,
+    has_waves,
+    is_current,
+    patterns_by_name,
+    takes_part,
+)
+from strew.api.formats.values import NodeSnapshot
 from strew.client.access import OUTAGE, Access
 from strew.client.connection import Found, require_trusted, resolve_trusted
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
-from strew.client.versions.records import forget_name, remembered_manifest, remembered_names
+from strew.client.machine.local_nodes import nodes_here
+from strew.client.versions.records import remembered_manifest, remembered_names
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.reference import Address, Link, Name, Reference, parse_name
+from strew.content.reference import Address, Link, Name, Reference
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.protocol.publication import Publication
-from strew.protocol.releases import is_pointer
+from strew.protocol.messages import PeerId
+from strew.protocol.name_index import NameIndex, rank
+from strew.protocol.releases import NOWHERE, Position, number_of
 from strew.tasks import in_thread
 
 FIRST_ANSWER_S = 10.0
@@ -31,13 +43,11 @@ FIRST_ANSWER_S = 10.0
 
 _T = TypeVar("_T")
 
-Warn = Callable[[str], None]
-
 _answered: BoundedMap[tuple[Address, ...], None] = BoundedMap(64)
 
-_last_used: BoundedMap[str, ArtifactId | None] = BoundedMap(64)
-"""What each name or pattern has meant in the present outage. A program that waits for the next
-version asks every second, and is warned only once."""
+_positions: BoundedMap[tuple[str, str], Position] = BoundedMap(64)
+"""By fleet and NAME, the last position of this machine's node. A program on a canary must not go
+back to the earlier version while that node restarts."""
 
 _log = Logger(__name__)
 
@@ -73,9 +83,9 @@ async def patiently(
     return result
 
 
-async def find_version(access: Access, reference: Reference, warn: Warn = _log.warning) -> Found:
-    """What a reference means. During an outage it is the latest version on this machine, if that is
-    still trusted. Raises what `resolve_trusted` raises."""
+async def find_version(access: Access, reference: Reference) -> Found:
+    """What a reference means. `NAME:current` is the version that is active for this machine, with
+    its own tag. Raises what `resolve_trusted` raises."""
     if not isinstance(reference, Name | Link):
         return Found(reference, "", None)
     name = reference.name if isinstance(reference, Link) else reference
@@ -83,89 +93,71 @@ async def find_version(access: Access, reference: Reference, warn: Warn = _log.w
         return Found(ArtifactId(str(name)), "", None)
 
     async def ask(client: NodeClient) -> Found:
-        try:
-            return await resolve_trusted(client, name, access.settings, access.own_key)
-        except NotFoundError:
-            await in_thread(forget_name, access.settings.data, access.fleet, str(name))
-            raise
+        found = await _current(client, str(name), access) if is_current(str(name)) else None
+        return found or await resolve_trusted(client, name, access.settings, access.own_key)
 
-    return await _asked_or_here(
-        ask, str(name), lambda known: known.reference == str(name), access, warn
-    )
+    return await ask_fleet(access, ask)
 
 
-async def find_newest(access: Access, pattern: str) -> Found:
-    """The name that was published last of those that match; during an outage, of those on this
-    machine. Raises NotFoundError if none matches, and what `resolve_trusted` raises."""
-
-    def is_meant(known: Publication) -> bool:
-        is_of_files = bool(known.name) and not is_pointer(known.reference)
-        return is_of_files and follows([pattern], known.reference)
+async def find_current(access: Access, pattern: str) -> Found:
+    """The current version for this machine, of those that match. During an outage, a node of this
+    machine that follows it says which that is. Raises NotFoundError if there is none, and what
+    `resolve_trusted` raises."""
 
     async def ask(client: NodeClient) -> Found:
-        meant = filter(is_meant, await client.names())
-        if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
-            raise NotFoundError(f"no version matches {pattern}")
-        name = parse_name(newest.reference)
-        return await resolve_trusted(client, name, access.settings, access.own_key)
-
-    return await _asked_or_here(ask, pattern, is_meant, access, _log.warning)
-
-
-async def _asked_or_here(
-    ask: Callable[[NodeClient], Awaitable[Found]],
-    text: str,
-    is_meant: Callable[[Publication], bool],
-    access: Access,
-    warn: Warn,
-) -> Found:
-    """The tracker's answer for a name or a pattern. During an outage it is the latest trusted
-    version on this machine that is meant."""
-
-    async def asked(client: NodeClient) -> Found:
-        found = await ask(client)
-        _last_used[text] = None
+        if (found := await _current(client, pattern, access)) is None:
+            raise NotFoundError(f"no current version matches {pattern}")
         return found
 
-    async def here(outage: StrewError) -> Found:
-        why = ""
-        if access.key is None and (nodes := ", ".join(map(str, access.own_nodes()))):
-            why = f"{nodes} lacks {text}, or does not accept the token"
-        for known in await versions_here(access, is_meant):
-            try:
-                await require_trusted(known, access.settings, access.own_key)
-            except StrewError as error:
-                why = error.message
-                continue
-            if _last_used.get(text) != known.artifact:
-                _last_used[text] = known.artifact
-                warn(
-                    f"using the last known version of {known.reference}, whose tag may have been "
-                    f"moved or removed since: {outage.message}"
-                )
-            return Found(known.artifact, known.reference, known)
-        raise type(outage)("; ".join(filter(None, (outage.message, why))), hint=outage.hint)
-
-    return await access.ask(asked, here)
+    return await ask_fleet(access, ask, lambda node: follows(node.follows, pattern))
 
 
-async def versions_here(
-    access: Access, is_meant: Callable[[Publication], bool]
-) -> list[Publication]:
-    """The versions that are meant, of those that were downloaded or that the own nodes have, the
-    latest first. Their signatures are not checked."""
-    data = access.settings.data
-    found = [
-        known
-        for known in filter(is_meant, await in_thread(remembered_names, data, access.fleet))
-        if await in_thread(remembered_manifest, data, known.artifact) is not None
-    ]
+async def ask_fleet(
+    access: Access,
+    ask: Callable[[NodeClient], Awaitable[_T]],
+    may_answer: Callable[[NodeSnapshot], bool] = lambda _: False,
+) -> _T:
+    """The answer of the tracker. If there is none, that of an own node whose fleet has no tracker,
+    or that `may_answer` in its place."""
+
+    async def at_own_node(outage: StrewError) -> _T:
+        async with access.clients() as clients:
+            for node, state in await access.snapshots(clients):
+                if not state.has_tracker or may_answer(state):
+                    return await ask(node)
+        raise outage
+
+    return await access.ask(ask, at_own_node)
+
+
+async def _current(client: NodeClient, pattern: str, access: Access) -> Found | None:
+    """The current version of a pattern, by the records of a process. Of several NAMEs, the one that
+    has changed last counts."""
+    names = NameIndex()
+    for record in await client.deciding(pattern):
+        names.put(record)
+    found: list[Current] = []
+    for each in patterns_by_name(names, pattern):
+        if current := current_of(names, each, await _position(access, names, name_of(each))):
+            found.append(current)
+    if not found:
+        return None
+    reference, record = max(found, key=lambda current: rank(current.record))
+    await require_trusted(record, access.settings, access.own_key)
+    return Found(record.artifact, reference, record)
+
+
+async def _position(access: Access, names: NameIndex, name: str) -> Position:
+    """The position of this machine in the rollout of a NAME, which is that of its node."""
+    if not has_waves(names, name):
+        return NOWHERE
     async with access.clients() as clients:
-        for node, state in await access.snapshots(clients):
-            with suppress(StrewError):
-                meant = filter(is_meant, await node.names())
-                found += (known for known in meant if known.artifact in state.swarms)
-    return sorted(found, key=lambda publication: publication.version, reverse=True)
+        for _, node in await access.snapshots(clients, nodes_here(access.key)):
+            if node.deployment is not None and takes_part(node.follows, names, name):
+                position = Position(node.deployment.wave, number_of(PeerId(node.id)))
+                _positions[access.fleet, name] = position
+                break
+    return _positions.get((access.fleet, name), NOWHERE)
 
 
 async def find_manifest(access: Access, found: Found) -> Manifest:

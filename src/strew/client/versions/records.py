@@ -75,14 +75,6 @@ def remember_name(data: Path | None, fleet: str, publication: Publication) -> No
                 write_whole(record, content, durable=False)
 
 
-def forget_name(data: Path | None, fleet: str, reference: str) -> None:
-    """Delete the records of a name whose version was removed. Failures are ignored."""
-    for home in _homes(data):
-        for record in (home / _FOLDER).glob(f"*/{_name_record(fleet, reference)}"):
-            with suppress(OSError):
-                record.unlink()
-
-
 def remembered_names(data: Path | None, fleet: str) -> list[Publication]:
     """The versions of a fleet that were downloaded by name. Their signatures are not checked."""
     found = []
