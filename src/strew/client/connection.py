@@ -20,7 +20,7 @@ from strew.api.client.client import FleetTls, NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.api.client.negotiating import Negotiator
-from strew.client.keyring import tls_for
+from strew.client.keyring import publishers_here, tls_for
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import short_id
@@ -285,6 +285,7 @@ def _open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
     with (
         open_trusting(settings, key, state) if state else nullcontext(trusting_of(settings, key))
     ) as trusting:
+        _trust_as_this_machine(trusting, key)
         if data is None or state == data:
             yield trusting
             return
@@ -299,4 +300,14 @@ def display_trust(settings: Settings, key: FleetKey | None) -> Trusting:
     need be none."""
     from strew.agent.trust.trusting import trusting_of
 
-    return trusting_of(msgspec.structs.replace(settings, profile="lab"), key or _nobodys_key())
+    key = key or _nobodys_key()
+    trusting = trusting_of(msgspec.structs.replace(settings, profile="lab"), key)
+    _trust_as_this_machine(trusting, key)
+    return trusting
+
+
+def _trust_as_this_machine(trusting: Trusting, key: FleetKey) -> None:
+    """Let a command without trusted keys of its own trust those of its fleet's processes here."""
+    if not (trust := trusting.trust).anchors:
+        trust.own += tuple(publishers_here(key))
+        trust.change((), trust.revoked)

@@ -38,6 +38,7 @@ from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.pem import TlsBytes, TlsFiles
 from strew.security.certificates.refusals import lacks_certificate
 from strew.security.fleet_state import state_in
+from strew.security.trust.anchors import EVERY_NAME, PublicKey
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -109,6 +110,23 @@ def keyring_for(
         certify=partial(_of_token, settings.data, token, addresses) if key is not None else None,
         recheck=partial(_of_token, settings.data, token, addresses, reused_s=0.0),
     )
+
+
+def publishers_here(key: FleetKey) -> list[PublicKey]:
+    """The keys that the locked processes of this fleet on this machine trust for every name. A
+    fleet that has started locked signs with no other key that a command could know."""
+    from strew.security.key_files import PUBLISHER_FILE, read_signing_key
+    from strew.security.trust_file import TrustFile
+
+    keys: list[PublicKey] = []
+    for folder, _ in listening_processes():
+        with suppress(ConfigurationError):  # a damaged folder, perhaps of another fleet
+            if read_key(folder / KEY_FILE) == key and state_in(folder) == "locked":
+                policy, own = TrustFile(folder).read(), folder / PUBLISHER_FILE
+                found = [each.key for each in policy.anchors if each.pattern == EVERY_NAME]
+                found += [read_signing_key(own).public] if own.exists() else []
+                keys += [each for each in found if each.id not in policy.revoked]
+    return keys
 
 
 def _enrolled_folder(

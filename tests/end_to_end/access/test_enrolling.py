@@ -441,3 +441,15 @@ def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
     assert tracker.result("evict", gone.machine.host)["revoked"] == [token[:16]]
     time.sleep(6)
     assert shared_key(second) == shared_key(one)
+
+
+def test_get_trusts_the_publisher_of_a_strict_fleet_on_its_machines(virtual: World) -> None:
+    tracker, node = Computer(virtual, "tracker", 1), Computer(virtual, "node", 2)
+    tracker.serve("--profile=strict")
+    node.node(STREW_JOIN_TOKEN=tracker.token())
+    (tracker.machine.folder / "file").write_text("content")
+    tracker.run("push", "file", "app:1", f"--at={TRACKER}")
+    for computer in (tracker, node):
+        computer.run("get", "app:1", "-o", "got", f"--at={TRACKER}")
+        assert (computer.machine.folder / "got").read_text() == "content"
+        assert "(trusted)" in computer.run("show", "app:1", f"--at={TRACKER}")

@@ -34,7 +34,11 @@ ANSWERED = SendStatistics(0, 40, 5000)
     ("control", "data", "lost"),
     [
         (ANSWERED, STUCK, True),
-        (ANSWERED._replace(answered_ms=1600), STUCK._replace(answered_ms=9000), False),  # a firewall
+        (
+            ANSWERED._replace(answered_ms=1600),
+            STUCK._replace(answered_ms=9000),
+            False,
+        ),  # a firewall
         (ANSWERED._replace(answered_ms=9000), STUCK, False),  # the whole machine is silent
         (ANSWERED, STUCK._replace(retries=1), False),  # that happens
         (ANSWERED, STUCK._replace(acked_bytes=PASSED_BYTES), False),  # large ones did pass
