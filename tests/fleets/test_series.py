@@ -1,4 +1,4 @@
-"""Commands count the machines that follow a series of versions, or name them in a warning."""
+"""Commands count the machines that follow a series of versions."""
 
 import time
 
@@ -47,16 +47,21 @@ def test_a_failed_hook_in_a_series_fails_the_rollout(fleet, waves):
     failed = run(fleet, activate)
     assert failed.code == 8 and failed.last["rollback"]["active"] == 1
     assert active(fleet) == ["1.1", "2.0"]
-    assert "they keep their version (push a good version" in "".join(fleet.lines)
+    [staying] = failed.last["rollback"]["failed"]
+    assert staying["why"] == "it does not follow app:current"
 
 
-def test_a_node_that_activates_no_series_is_named_and_not_waited_for(fleet, monkeypatch):
-    """The nodes decide as those of release 0.2.0 do."""
-    monkeypatch.setattr(
-        "strew.agent.install.followed_names.FollowedNames.activates",
-        lambda names, _: names.has("app:current"),
-    )
-    for flags, code in (("--waves canary,100%", 2), ("--deadline 5s", 0)):
-        fleet.lines.clear()
-        assert run(fleet, f"activate app:1.1 {flags}").code == code
-        assert "report no active version yet" in "".join(fleet.lines)
+@pytest.mark.guard("false success")
+def test_the_first_activation_of_a_series_is_waited_for(fleet):
+    failed = run(fleet, "activate app:1.1 --waves canary,100%")
+    assert failed.code == 8 and [wave["machines"] for wave in failed.last["waves"]] == [1]
+
+
+@pytest.mark.guard("false success")
+def test_a_rollback_fails_while_a_series_runs_what_it_has_left(fleet):
+    fleet.push("0.9", "--wait")
+    fleet.push("1.0", "--wait")
+    for _ in range(2):
+        back = run(fleet, "rollback app")
+        assert (back.code, back.last["active"], back.last["machines"]) == (8, 1, 2)
+    assert active(fleet) == ["1.0", "0.9"]

@@ -200,6 +200,35 @@ def test_a_failed_rollout_is_undone_whatever_the_result_before_it() -> None:
     assert back.activating(artifact(1), 0).before_rollout() is None, "that would go forward"
 
 
+def rolled_back(history: History, *, failed: bool = False) -> History:
+    """The history after a rollback that has succeeded, as it is read from its record."""
+    way = history.before_rollout() if failed else history.next_rollback(further=True)
+    history = history.leaving(*history.activations[-1].build, failed=failed)
+    history = history.activating(way.artifact, 0, way.tag).arrived(way.artifact)
+    return decode(withdrawal_of(SavedHistory("app", history), 0, 0.0)).history
+
+
+@pytest.mark.parametrize("state", ["done", "failed"])
+def test_a_repeated_rollback_stays_where_the_first_has_led(state: ReleaseState) -> None:
+    history = rolled_back(ended((1, "done"), (2, "done"), (3, state)))
+    assert history.next_rollback() is history.active and numbers(history) == [1, 2, 3, 2]
+    assert numbers(rolled_back(history)) == [1, 2, 3, 2, 1]
+    assert rolled_back(history).next_rollback(further=True) is None
+
+
+def test_a_rollout_that_has_undone_itself_was_no_rollback_command() -> None:
+    history = rolled_back(ended((1, "done"), (2, "done"), (3, "failed")), failed=True)
+    assert history.next_rollback() is history.activations[0]
+    assert history.continuing().next_rollback() == history.active
+
+
+def test_a_rollback_leaves_its_files_under_every_tag() -> None:
+    history = History()
+    for tag, number in enumerate((1, 2, 3, 2, 2)):
+        history = history.activating(artifact(number), 0, str(tag))
+    assert numbers(rolled_back(rolled_back(history)))[5:] == [3, 1]
+
+
 def test_a_late_report_gives_only_a_result_that_was_unknown() -> None:
     late = tuple(
         Release(name="app", tag="", artifact=artifact(number), version=1, state="failed")

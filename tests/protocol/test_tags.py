@@ -98,7 +98,7 @@ def test_a_rollback_by_tag_leaves_every_build_however_many_there_are() -> None:
         history = history.activating(artifact(number), 0, "2")
     assert history.before_tag() is history.activations[0]
     back = history.leaving(artifact(19), "2").activating(artifact(1), 0, "1")
-    assert back.is_rolling_back and back.rollback_target(further=True) is None
+    assert back.is_rolling_back and back.rollback_target() is None
 
 
 @pytest.mark.parametrize(("tags", "result"), [("112", "failed"), ("111", "succeeded")])

@@ -203,7 +203,9 @@ def check_history(fleet: Members, name: str, expected: dict[str, Any]) -> None:
     for kind, keys in HISTORY.items():
         lines = [" ".join(str(entry[key]) for key in keys) for entry in shown[kind]]
         assert lines == expected[kind]
-    assert shown["rollback_artifact"] == expected["rollback"]
+    last, *earlier = shown["activations"]
+    stays = earlier and earlier[0]["rolled_back"]  # released versions went back to that one
+    assert shown["rollback_artifact"] == (last["artifact"] if stays else expected["rollback"])
 
 
 def renumber_parts(folder: Path) -> None:

@@ -86,10 +86,9 @@ _HISTORY_REFERENCE: Final = re.compile(r"(.*):strew[.]history(?:[.]([0-9]))?")
 _RESULTS: Final[tuple[Result, ...]] = ("unknown", "succeeded", "failed")
 
 _ACTIVATION: Final = struct.Struct(f">{ID_BYTES}s5sB")
-"""An activation: the beginning of the id, unix seconds, and the result with three flags. Released
-versions ignore the last flag, and drop it when they save the history."""
+"""An activation: the beginning of the id, unix seconds, and the result with four flags."""
 
-_RESULT_MASK, _PARTIAL, _ROLLED_BACK, _LEAVING = 3, 4, 8, 16
+_RESULT_MASK, _PARTIAL, _ROLLED_BACK, _LEAVING, _UNDONE = 3, 4, 8, 16, 32
 _STAGING, _TRIAL = 1, 2
 
 HISTORY_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
@@ -230,6 +229,7 @@ def _history_in(found: re.Match[str]) -> History:
             partial=bool(flags & _PARTIAL),
             rolled_back=bool(flags & _ROLLED_BACK),
             leaving=bool(flags & _LEAVING),
+            undone=bool(flags & _UNDONE),
         )
         for start, time, flags in _ACTIVATION.iter_unpack(base64.urlsafe_b64decode(found[2]))
     )
@@ -348,7 +348,8 @@ def _history_text(history: History) -> str:
             _RESULTS.index(entry.result)
             | _PARTIAL * entry.partial
             | _ROLLED_BACK * entry.rolled_back
-            | _LEAVING * entry.leaving,
+            | _LEAVING * entry.leaving
+            | _UNDONE * entry.undone,
         )
         for entry in history.activations
     )

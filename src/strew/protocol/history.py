@@ -51,7 +51,8 @@ class Activation(msgspec.Struct, frozen=True, kw_only=True):
     """A version became active at `activated_s`, in unix time: on all machines, or if it is
     `partial`, on some waves only. `rolled_back`: a rollback has left it for an earlier version.
     `leaving`: a rollback has begun to leave it, and no command has seen that succeed. `aborted`:
-    that rollback was a command of its own, and the rollout had not ended.
+    that rollback was a command of its own, and the rollout had not ended. `undone`: the rollout
+    has undone itself, and no `strew rollback NAME` has continued that.
 
     Unless it `is_exact`, the `tag` was not saved: it is one of several with these files, or empty.
     A `removed` build was unpublished, or is stored nowhere since its tag was pushed again; then
@@ -67,6 +68,7 @@ class Activation(msgspec.Struct, frozen=True, kw_only=True):
     removed: bool = False
     is_exact: bool = False
     aborted: bool = False
+    undone: bool = False
 
     @property
     def build(self) -> tuple[str, str]:
@@ -141,40 +143,49 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         a good version says more about the machines, or a service that they need."""
         return entry.result == "failed" and self.success_of(entry) is None
 
-    def earlier(self, *, further: bool = False) -> list[Activation]:
-        """The other versions that were active on all machines and are fit for it, the last first.
+    def is_rejected(self, entry: Activation) -> bool:
+        """Whether only a push or an activation may make the version of `entry` active again."""
+        return entry.rolled_back or self.has_failed(entry)
 
-        A version that a rollback has left counts only if that rollback was the last change, so that
-        a second rollback undoes the first. With `further` it does not count at all."""
+    def earlier(self) -> list[Activation]:
+        """The versions that were active on all machines, are fit for it, and have other files than
+        the last activation. The last comes first."""
         return [
             entry
             for entry in self._replaced()
-            if not (self.has_failed(entry) or entry.removed)
-            if not entry.rolled_back or (entry is self.left and not further)
+            if not (self.is_rejected(entry) or entry.removed)
+            if not entry.is_of(self.activations[-1].artifact)
         ]
 
-    def rollback_target(self, *, further: bool = False) -> Activation | None:
+    def rollback_target(self) -> Activation | None:
         """Where a rollback leads. After a partial rollout, that is what the other machines have."""
         if self.activations and self.activations[-1].partial:
             return self.active
-        return next(iter(self.earlier(further=further)), None)
+        return next(iter(self.earlier()), None)
 
     def before_tag(self) -> Activation | None:
         """Where a rollback leads that leaves every build of the last activation's tag."""
-        ways = self.rollback_target(further=True), *self.earlier(further=True)
+        ways = self.rollback_target(), *self.earlier()
         tag = self.last.tag if self.last is not None else ""
         return next((way for way in ways if way and not (tag and way.tag == tag)), None)
 
+    def repeats_rollback(self, *, further: bool = False) -> bool:
+        """Whether `strew rollback NAME` repeats the last change: a rollback that has not succeeded,
+        or without `further`, one that a command has made."""
+        left = self.left
+        is_by_command = left is not None and left.rolled_back and not left.undone
+        return self.is_rolling_back or (is_by_command and not further)
+
     def next_rollback(self, *, further: bool = False) -> Activation | None:
-        """Where `strew rollback NAME` leads: it continues a rollback that has not succeeded."""
-        return self.last if self.is_rolling_back else self.rollback_target(further=further)
+        """Where `strew rollback NAME` leads."""
+        return self.last if self.repeats_rollback(further=further) else self.rollback_target()
 
     def before_rollout(self) -> Activation | None:
         """Where the undoing of a failed rollout leads: to what was active before it, whatever its
         result. If that is gone, or was rolled back, to the version before it."""
         before = next(iter(self._replaced()), None)
         if before is None or before.removed or before.rolled_back or self.activations[-1].partial:
-            return self.rollback_target(further=True)
+            return self.rollback_target()
         return before
 
     def last_good(self) -> Activation | None:
@@ -208,8 +219,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         else:
             entries = [replace(entry, leaving=False) for entry in entries]
             if not partial and (way := self._target_of_begun_rollback(artifact, tag)) is not None:
-                # one that undoes another rollback goes forward
-                entries[-1] = replace(entries[-1], leaving=True, rolled_back=not way.rolled_back)
+                entries[-1] = replace(entries[-1], leaving=True, rolled_back=True)
                 for place in self._builds_passed(way):
                     entries[place] = replace(entries[place], rolled_back=True)
             new = Activation(artifact=artifact, activated_s=int(at_s), partial=partial)
@@ -218,7 +228,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         if len(entries) <= ACTIVATIONS_MAX:
             return longer
         # a row of failures must not push out the versions that a rollback needs
-        ways = (longer.rollback_target(further=True), longer.before_tag(), longer.last_good())
+        ways = (longer.rollback_target(), longer.before_tag(), longer.last_good())
         needed = [entry for entry in (longer.active, *longer.earlier()[:2], *ways) if entry]
         needed += filter(None, [longer.success_of(entry) for entry in needed])
         spare = (n for n, old in enumerate(entries[:-2]) if all(old is not e for e in needed))
@@ -229,17 +239,20 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         """The earlier activation of a build, if a rollback has begun that may lead there."""
         if self.last is None or not self.last.leaving:
             return None
-        ways = [self.rollback_target(), self.rollback_target(further=True)]
-        ways += self.before_rollout(), self.before_tag()
+        ways = self.rollback_target(), self.before_rollout(), self.before_tag()
         return next((way for way in ways if way is not None and way.is_of(artifact, tag)), None)
 
     def _builds_passed(self, way: Activation) -> Iterator[int]:
-        """The places of the earlier builds of the last tag that a rollback to `way` leaves too."""
+        """The places of the other builds that a rollback to `way` leaves too: those of the last tag
+        since then, and all with the last files."""
         *earlier, last = self.activations
+        leaves_tag, leaves_files = last.tag not in ("", way.tag), not way.is_of(last.artifact)
         for place, entry in reversed(list(enumerate(earlier))):
-            if entry is way or last.tag in ("", way.tag):
-                return
+            leaves_tag &= entry is not way
             if entry.tag == last.tag:
+                if leaves_tag:
+                    yield place
+            elif leaves_files and entry.is_of(last.artifact):
                 yield place
 
     def leaving(self, artifact: str, tag: str = "", *, failed: bool = False) -> History:
@@ -250,8 +263,16 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
             return self
         is_undone = failed or (last.leaving and not last.aborted and last.result == "failed")
         result = "failed" if failed else last.result
-        last = replace(last, leaving=True, result=result, aborted=self.trial and not is_undone)
+        is_aborted = self.trial and not is_undone
+        last = replace(last, leaving=True, result=result, aborted=is_aborted, undone=failed)
         return replace(self, activations=(*self.activations[:-1], last))
+
+    def continuing(self) -> History:
+        """The history in which `strew rollback NAME` continues the last rollback."""
+        if self.left is None:
+            return self
+        continued = replace(self.left, undone=False), self.activations[-1]
+        return replace(self, activations=(*self.activations[:-2], *continued))
 
     def aborting(self, artifact: str, tag: str) -> History:
         """The history in which the last rollout of a build is aborted, if a rollback leaves it."""

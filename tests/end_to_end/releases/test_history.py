@@ -51,7 +51,7 @@ def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -
         code, error = wait_for(fleet, "rollback", "app", "--further")
         assert code == 3 and "--history" in error["hint"]
         shown = call("show", "app", "--history", env=fleet.env, cwd=fleet.folder).out
-        assert "rolled back, rollback leads here" in shown.splitlines()[2]
+        assert "active, rollback stays here" in shown.splitlines()[1] and "leads" not in shown
         assert push(fleet, "5", "good 5") == 0 and file.read_text() == "good 5"
 
 
@@ -299,20 +299,3 @@ def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
         until(lambda: (first.into / "app.txt").read_text() == "2", "0.1.0 to follow")
         assert roll_back(fleet) == "app:3" and active(old) == "3"
         assert [path.name for path in first.into.iterdir() if path.name[0] != "."] == ["app.txt"]
-
-
-@pytest.mark.real
-def test_a_released_tracker_rolls_back_one_step(tmp_path: Path) -> None:
-    class OldFleet(Fleet):
-        def start(self, *words: str, wrapped: Any = ()) -> Any:
-            return super().start(*words, wrapped=fourth if words[0] == "serve" else wrapped)
-
-    fourth = released(tmp_path / "fourth", FOURTH)
-    with OldFleet(tmp_path) as fleet:
-        fleet.node("one", *SIDE_BY_SIDE)
-        fleet.knows("one")
-        for text in "123":
-            assert push(fleet, text, text) == 0
-        assert [roll_back(fleet), roll_back(fleet), roll_back(fleet)] == ["app:2", "app:3", "app:2"]
-        code, error = wait_for(fleet, "rollback", "app", "--further")
-        assert code == 3 and "keeps no history" in error["message"], error

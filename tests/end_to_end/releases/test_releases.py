@@ -176,8 +176,8 @@ def test_versions_are_staged_activated_and_rolled_back(fleet: Fleet, tmp_path: P
     assert list(map(active, machines)) == ["1.1", "1.1"]
     assert (machines[0].into / "app/current").readlink() == Path("releases/1.1")
     received = sum(machine.api.metric("strew_chunk_bytes_received_total") for machine in machines)
-    for expected in ("1.0", "1.1"):
-        code, result = wait_for(fleet, "rollback", "app")
+    for words, expected in ((("rollback", "app"), "1.0"), (("activate", "app:1.1"), "1.1")):
+        code, result = wait_for(fleet, *words)
         assert (code, result["reference"]) == (0, f"app:{expected}")
         assert list(map(active, machines)) == [expected] * 2
     assert (
@@ -268,8 +268,6 @@ def test_commands_name_a_released_node_that_installs_every_tag(
     assert f"127.0.0.1:{old.port}" in done.err and f"127.0.0.1:{new.port}" not in done.err
     code, error = wait_for(fleet, "activate", "app:1.0", "--waves", "50%,100%")
     assert code == 9 and "an older strew" in error["message"], error
-    done = fleet.run("rollback", "app")
-    assert done.code == 0 and "--follow app:current" in done.err, done.err
 
 
 @pytest.mark.real

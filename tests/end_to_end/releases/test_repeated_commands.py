@@ -69,7 +69,18 @@ def test_a_rollback_continues_one_that_has_not_succeeded(fleet: Fleet, flags: tu
     assert again.code == 0 and "continuing the rollback from app:3 to app:2" in again.err
     assert [active(machine) for machine in machines] == ["2", "2"]
     second = call("rollback", "app", env=fleet.env, cwd=fleet.folder)
-    assert second.code == 0 and "returning to app:3, which was rolled back" in second.err
+    assert second.code == 0 and "app:3 was rolled back already, to app:2" in second.err
+    assert [active(machine) for machine in machines] == ["2", "2"]
+
+
+def test_a_rollback_that_has_finished_an_undo_is_not_repeated_further(fleet: Fleet) -> None:
+    machine, sick = node(fleet, "one"), fleet.folder / "one.sick"
+    release(fleet, "1", "2")
+    assert push(fleet, "3", "3", "--stage") == 0
+    sick.touch()
+    assert wait_for(fleet, "activate", "app:3", "--rollback-on-failure")[0] == 8
+    sick.unlink()
+    assert [roll_back(fleet), roll_back(fleet)] == ["app:2", "app:2"] and active(machine) == "2"
 
 
 def test_a_continued_rollback_runs_the_failed_hook_of_a_flat_machine_again(fleet: Fleet) -> None:
@@ -82,18 +93,6 @@ def test_a_continued_rollback_runs_the_failed_hook_of_a_flat_machine_again(fleet
     sick.unlink()
     assert wait_for(fleet, "rollback", "app:2")[0] == 0
     assert runs.read_text().split() == ["1", "2", "1", "1"]
-
-
-def test_a_return_that_has_failed_is_continued_as_its_message_says(fleet: Fleet) -> None:
-    machines, sick = [node(fleet, name) for name in ("one", "two")], fleet.folder / "two.sick"
-    release(fleet, "1", "2")
-    assert wait_for(fleet, "rollback", "app")[0] == 0
-    sick.touch()
-    failed = call("rollback", "app", env=fleet.env, cwd=fleet.folder)
-    assert failed.code == 8 and "'strew rollback app:1' tries them again" in failed.err
-    sick.unlink()
-    assert wait_for(fleet, "rollback", "app:1")[0] == 0
-    assert [active(machine) for machine in machines] == ["2", "2"]
 
 
 def test_a_job_can_stage_a_version_again_whose_hook_has_failed(fleet: Fleet) -> None:

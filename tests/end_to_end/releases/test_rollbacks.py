@@ -95,7 +95,7 @@ def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
         fleet.knows("one")
         assert push(fleet, "1", "1") == push(fleet, "2", "2") == 0
         assert push(fleet, "3", "3", "--stage") == 0
-        assert [roll_back(fleet), roll_back(fleet)] == ["app:1", "app:2"]
+        assert [roll_back(fleet), roll_back(fleet)] == ["app:1", "app:1"]
         assert wait_for(fleet, "activate", "app:3")[0] == 0
 
 

@@ -87,15 +87,16 @@ def test_staging_does_not_change_which_tag_is_active(fleet: Fleet) -> None:
 def test_hooks_and_reports_have_the_activated_tag(fleet: Fleet, layout: str, follow: str) -> None:
     machine = node(fleet, "one", layout, follow=follow)
     push(fleet, f"1=a 2=b {LONG}=a 4=a 4=a")
-    assert "has the same files" in ends(fleet, "rollback app:4").err
-    expected = ["1=a", "2=b", f"{LONG}=a", "4=a", f"{LONG}=a"]
+    ends(fleet, "rollback app:4")
+    ends(fleet, f"activate app:{LONG}")
+    expected = ["1=a", "2=b", f"{LONG}=a", "4=a", "2=b", f"{LONG}=a"]
     assert runs(fleet, "one") == expected
     machine.restart()
     time.sleep(20)
     assert runs(fleet, "one") == expected
-    assert activated(fleet) == ["1", "2", LONG, "4", LONG]
+    assert activated(fleet) == ["1", "2", LONG, "4", "2", LONG]
     changes = fleet.api.json("histories/app")["changes"]
-    assert [change["version"] for change in changes[-2:]] == [LONG, "4"]
+    assert [change["version"] for change in changes[-2:]] == ["4", LONG]
     assert f'version="{LONG}"' in machine.api.bytes("/metrics").decode()
     for query in ("", "&name=app"):
         [row] = fleet.api.json(f"releases?rows=1{query}")["rows"]

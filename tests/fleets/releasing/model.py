@@ -62,6 +62,8 @@ class Activation:
 class Rollback:
     left: Activation
     has_succeeded: bool = False
+    is_by_command: bool = True
+    """False for a rollout that has undone itself, until `strew rollback NAME` continues that."""
 
 
 @dataclass
@@ -103,6 +105,10 @@ class State:
         """A rollback from a failed version to another failed one is over."""
         is_open = self.rollback is not None and not self.rollback.has_succeeded
         return is_open and not all(map(self.has_failed, self.history[-2:]))
+
+    def repeats_rollback(self, further: bool = False) -> bool:
+        is_by_command = self.rollback is not None and self.rollback.is_by_command
+        return self.is_rolling_back or (is_by_command and not further)
 
     def wanted(self, machine: Machine) -> Build | None:
         if machine.is_flat and f"{self.name}:*" in machine.patterns:
@@ -528,6 +534,7 @@ class Course:
             return Result(PARTIAL, build, words + ("not rolled back",) * undoes)
         state.history[-1].result = "failed"
         failed = self._go_back(target)
+        state.rollback.is_by_command = False
         self._excuse_hooks()
         self._point(is_last=True)
         state.rollback.has_succeeded = not failed
@@ -543,12 +550,13 @@ class Course:
 
     def _way_back(self, leaving: str = "") -> Build | None:
         """The last earlier build that was on all machines, and was not removed, has not failed and
-        was not rolled back. It does not have the tag that the rollback is `leaving`."""
+        was not rolled back. It has neither the last files, nor the tag that the rollback is
+        `leaving`."""
         state = self.state
         if state.is_partial and not (state.current and state.current.tag == leaving):
             return state.current
         for place, entry in enumerate(state.replaced()):
-            if entry.build.tag == leaving:
+            if entry.build.tag == leaving or entry.build.files == state.history[-1].build.files:
                 continue
             if entry.is_rolled_back or state.has_failed(entry) or state.is_removed(entry.build):
                 continue
@@ -573,46 +581,38 @@ class Course:
         good = {other.build for other in later if not other.is_partial and other.result != "failed"}
         return len(later) >= HISTORY_LENGTH and len(good) >= 2
 
-    def _go_back(self, target: Build, *, is_return: bool = False) -> frozenset[str]:
+    def _go_back(self, target: Build) -> frozenset[str]:
         """Returns the machines that fail."""
         state, left = self.state, self.state.history[-1]
-        left.is_rolled_back = not is_return
+        left.is_rolled_back = True
+        for entry in state.history:
+            is_alike = entry.build.files == left.build.files != target.files
+            entry.is_rolled_back |= is_alike and entry.build != left.build
         self._make_current(target)
         state.rollback, state.is_rolling_out = Rollback(left), False
         return self._failed(self._followers(), target)
-
-    def _newer(self) -> Build | None:
-        """The build to which a second rollback returns."""
-        state = self.state
-        if state.rollback is None or not (left := state.rollback.left).is_rolled_back:
-            return None
-        is_unfit = left.is_partial or state.has_failed(left) or state.is_removed(left.build)
-        return None if is_unfit else left.build
 
     def rollback(self, tag: str = "", *, further=False, fails_if_away=False) -> Result:
         state, words = self.state, ()
         last, listed = state.rollback, self._followers()
         are_all_away = not listed and self._followers(away=True)
         is_active = bool(state.history) and state.history[-1].build.tag == tag
-        # a return to the newer version that has succeeded has not rolled anything back
         is_from_tag = last and tag == last.left.build.tag and not is_active
-        is_from_tag = is_from_tag and (last.left.is_rolled_back or not last.has_succeeded)
-        if last and (is_from_tag if tag else state.is_rolling_back):
-            words = () if tag else ("continuing the rollback",)
+        if last and (is_from_tag if tag else state.repeats_rollback(further)):
+            words = ("continuing the rollback",) * (not tag and state.is_rolling_back)
+            last.is_by_command |= not tag
             self._make_current(state.current)
         elif tag and not is_active:
             if (entry := self._remembered(tag)) and entry.is_rolled_back:
                 return Result(0, words=("was rolled back already",))
             return Result(NOT_FOUND)
         else:
-            newer = None if tag or further else self._newer()
-            if not (target := newer or self._way_back(tag)) or self._are_files_gone(target):
+            if not (target := self._way_back(tag)) or self._are_files_gone(target):
                 return Result(NOT_FOUND)
-            words = ("returning to", "which was rolled back") * bool(newer)
-            state.history[-1].is_aborted = state.is_rolling_out and not newer
+            state.history[-1].is_aborted = state.is_rolling_out
             for entry in takewhile(lambda entry: entry.build != target, reversed(state.history)):
                 entry.is_rolled_back |= entry.build.tag == tag
-            self._go_back(target, is_return=bool(newer))
+            self._go_back(target)
         self._point(is_last=True)
         failed = self._failed(self._counted(listed), state.current)
         code = self._code(listed, bool(failed or are_all_away), fails_if_away)
@@ -622,9 +622,9 @@ class Course:
 
     def preview(self) -> Result:
         """Where a plain rollback would lead."""
-        if self.state.is_rolling_back:
+        if self.state.repeats_rollback():
             return Result(0, self.state.current)
-        return Result(0, self._newer() or self._way_back())
+        return Result(0, self._way_back())
 
     # --- two commands at once --------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from strew.client.fleet.status import names_of_image
 from strew.client.fleet.volumes import ask_for_pods, volume_facts, warn_of_pods
 from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
+from strew.client.release.removal import Removal
 from strew.content.digest import ArtifactId
 from strew.content.image import is_image_address, parse_image
 from strew.content.reference import Name, parse_name
@@ -74,15 +75,19 @@ async def rm(
                 ]
             except NotFoundError as error:
                 failures.append(error)
+        removal = Removal(process, settings, await process.names(), out)
+        wanted.sort(key=lambda name: removal.number_of(str(name)))
         for name in wanted:  # which grows by the other names of images
             try:
                 present = await _present(process, name, again=signatory is not None)
                 if pods is None:  # first: a limited token cannot read an artifact without a name
                     pods = await ask_for_pods(process, out)
+                await removal.prepare(present)
                 withdrawals.append(await withdraw(process, present, settings, signatory))
             except StrewError as error:
                 failures.append(error)
                 continue
+            removal.on_removed(present)
             out.event("taken-back", reference=str(name), artifact=present.artifact)
             out.line(str(name))
             affected += warn_of_pods(present, pods, out)

@@ -27,11 +27,10 @@ from strew.protocol.releases import is_pointer
 app = command_app(
     "rollback",
     "Leave a version, and activate the one that was active before it, on all machines.\n\n"
-    "'strew rollback app:3' leaves every build of 3, however often it runs. Versions that have "
-    "failed, were removed or were rolled back are skipped. A rollout in waves that has not reached "
-    "all machines is undone. Without a tag, it leaves the active build, or continues a rollback "
-    "that has not succeeded; after one that has, it returns to the newer version. 'strew show NAME "
-    "--history' says where it leads.",
+    "'strew rollback app:3' leaves every build of 3; without a tag, it leaves the active build. "
+    "Versions that have the same files, have failed, were removed or were rolled back are skipped. "
+    "A rollout in waves that has not reached all machines is undone. Repeating the command only "
+    "runs failed hooks again. 'strew show NAME --history' says where it leads.",
 )
 
 
@@ -43,7 +42,7 @@ async def rollback(
     /,
     *,
     further: Annotated[
-        bool, flag("--further", "Without a tag: go further back, not to the newer version.")
+        bool, flag("--further", "Without a tag: after a rollback, go one more version back.")
     ] = False,
     expect: Annotated[int | None, EXPECT_FLAG] = None,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,

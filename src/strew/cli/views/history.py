@@ -31,7 +31,7 @@ def history_lines(name: str, history: History, now_s: float) -> list[str]:
 
 
 def _remarks(entry: Activation, history: History) -> list[str]:
-    way, further = history.rollback_target(), history.rollback_target(further=True)
+    way, further = history.next_rollback(), history.next_rollback(further=True)
     if history.is_rolling_back:
         way = further = None
     remarks = {
@@ -41,7 +41,8 @@ def _remarks(entry: Activation, history: History) -> list[str]:
         "aborted": entry.rolled_back and entry.aborted,
         "the next rollback continues this one": entry is history.left and history.is_rolling_back,
         "removed": entry.removed,
-        "rollback leads here": entry is way,
+        "rollback stays here": entry is way and entry is history.last,
+        "rollback leads here": entry is way and entry is not history.last,
         "rollback --further leads here": entry is further and entry is not way,
     }
     return [remark for remark, applies in remarks.items() if applies]

@@ -190,6 +190,14 @@ class Pointing:
 
         await save_history(self.client, self._name, change, self._signatory, out)
 
+    async def save_continuation(self, out: Listener) -> None:
+        """Save that `strew rollback NAME` continues the last rollback, which leads here."""
+
+        def change(now: History) -> History:
+            return now.continuing() if now.last and now.last.is_of(*self.build) else now
+
+        await save_history(self.client, self._name, change, self._signatory, out)
+
     async def save_wave_success(self, at_s: int, out: Listener) -> None:
         """Date the partial activation to the success of its last wave. If that cannot be saved, a
         continued rollout pauses for the whole time."""

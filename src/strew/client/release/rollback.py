@@ -10,6 +10,7 @@ from strew.api.formats.values import NodeReport
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline
 from strew.client.fleet import waiting
+from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import Demand, away_from, finish
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
@@ -23,7 +24,6 @@ from strew.client.release.wave_progress import (
     WaveProgress,
     hook_results,
     overtaken_error,
-    releases_of,
 )
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
@@ -49,7 +49,8 @@ _PUSH_FOR_THEM = (
 class RolledBack(NamedTuple):
     """The version to which a rollback led, the one that it has `left`, and what became of the
     machines `awaited`. `was_away` also has the ephemeral machines that the version has killed,
-    which are not listed once the name has moved."""
+    which are not listed once the name has moved. The machines `staying` do not follow the
+    rollback, and still run the version that it has left."""
 
     reference: str
     artifact: str
@@ -58,6 +59,7 @@ class RolledBack(NamedTuple):
     left: str
     pointing: Pointing
     was_away: list[NodeReport]
+    staying: list[NodeReport]
 
     @property
     def version(self) -> str:
@@ -66,23 +68,36 @@ class RolledBack(NamedTuple):
 
     @property
     def summary(self) -> str:
-        progress = self.progress
-        return f"{self.version} is active on {progress.done} of {progress.total} machines"
+        total = self.progress.total + len(self.staying)
+        return f"{self.version} is active on {self.progress.done} of {total} machines"
 
     def failure(self) -> PartialError | None:
         """Why the rollback has failed, if it has."""
         progress = self.progress
         if progress.overtaken:
             return overtaken_error(self.reference)
-        if not (progress.failed or progress.has_failed):
-            return None
-        again = f"strew rollback {_repeatable(self.left, self.version, name_of(self.reference))}"
-        return progress.error(self.version, f"'{again}' tries them again")
+        name = name_of(self.reference)
+        if progress.failed or progress.has_failed:
+            again = f"strew rollback {_repeatable(self.left, self.version, name)}"
+            return progress.error(self.version, f"'{again}' tries them again")
+        if self.staying:
+            return PartialError(
+                f"these machines do not follow {name}:{CURRENT}, and still run {self.left}: "
+                f"{listed(self.staying)}",
+                hint=_PUSH_FOR_THEM,
+            )
+        return None
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
-        facts = {"reference": self.reference, "artifact": self.artifact, "left": self.left}
-        return facts | self.progress.facts()
+        facts: dict[str, Any] = {"reference": self.reference, "artifact": self.artifact}
+        facts |= {"left": self.left, **self.progress.facts()}
+        why = f"it does not follow {name_of(self.reference)}:{CURRENT}"
+        failed = [{"node": n.id, "address": address_of(n), "why": why} for n in self.staying]
+        return facts | {
+            "machines": self.progress.total + len(failed),
+            "failed": [*facts["failed"], *failed],
+        }
 
 
 def _repeatable(left: str, target: str, name: str) -> str:
@@ -200,6 +215,8 @@ async def roll_back(
     if not choice.has_begun:
         before = state.history.leaving(*choice.left.build, failed=request.failed is not None)
         await rollout.pointing.save_activation(replace(before, trial=False), out)
+    elif choice.left.undone and not request.version:
+        await rollout.pointing.save_continuation(out)
     nodes |= {node.id: node for node in await rollout.machines()}
     last = max((pointer.version for pointer in pointers_in(names, name).values()), default=0)
     given_up = request.failed.given_up if request.failed is not None else ()
@@ -210,28 +227,25 @@ async def roll_back(
     rollout.warn_of_unknown(out)
     reference = f"{name}:{choice.target.tag or CURRENT}"
     awaited = {*nodes, *progress.machines}
+    staying = rollout.staying_on(choice.left)
     return RolledBack(
-        reference, record.artifact, progress, awaited, left, rollout.pointing, was_away
+        reference, record.artifact, progress, awaited, left, rollout.pointing, was_away, staying
     )
 
 
 def _tell_of_choice(name: str, left: str, choice: RollbackChoice, out: Listener) -> None:
     """Say so if the command does something else than to go one step back."""
     target = version_text(name, choice.target)
-    if not choice.has_begun and choice.target.is_of(choice.left.artifact):
-        out.warn(f"{target} has the same files as {left}; 'strew rollback {target}' goes further")
-    elif not (choice.has_begun or choice.returns) and target == left:
-        out.warn(f"going to an earlier build of {left}; 'strew rollback {left}' leaves all of them")
-    if choice.returns:
-        undo = _repeatable(target, left, name)
-        out.warn(
-            f"returning to {target}, which was rolled back: a second 'strew rollback {name}' "
-            f"undoes the first ('strew rollback {undo}' leaves it again)"
-        )
-    elif choice.has_begun and choice.left.leaving:
+    if not choice.has_begun:
+        if target == left:
+            out.note(
+                f"going to an earlier build of {left}; 'strew rollback {left}' leaves them all"
+            )
+    elif choice.left.leaving:
         out.note(f"continuing the rollback from {left} to {target}")
-    elif choice.has_begun:
-        out.note(f"{left} was rolled back already, to {target}")
+    else:
+        further = f"'strew rollback {name} --further' leaves that too"
+        out.note(f"{left} was rolled back already, to {target}; {further}")
 
 
 async def _point(
@@ -264,22 +278,7 @@ async def _point(
         return current
     if current is None:
         await _check_followers(rollout, name, history, choice.target, names, out)
-    else:
-        running = await waiting.retrying(lambda: process.nodes(deployments=True))
-        tried = [
-            n for n in running if any(choice.left.is_of(r.artifact) for r in releases_of(n, name))
-        ]
-        _warn_of_staying(rollout, name, tried, out)
     return await pointing.roll_back(choice.left, known, state, out, failed=has_failed)
-
-
-def _warn_of_staying(rollout: Rollout, name: str, nodes: list[NodeReport], out: Listener) -> None:
-    """Name those of the machines that a rollback does not reach."""
-    if staying := [node for node in nodes if not rollout.reaches(node)]:
-        out.warn(
-            f"these machines do not follow {name}:{CURRENT}: {listed(staying)}; they keep "
-            f"their version ({_PUSH_FOR_THEM})"
-        )
 
 
 async def _check_followers(
@@ -309,7 +308,6 @@ async def _check_followers(
             if is_rebuilt
             else _PUSH_FOR_THEM,
         )
-    _warn_of_staying(rollout, name, unreached, out)
     flat = [node for node in nodes if follows(node.follows, current) and not keeps_versions(node)]
     file = next((record.name for record in names if record.artifact == target.artifact), None)
     if flat and file not in (None, left[0].name):

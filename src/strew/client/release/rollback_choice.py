@@ -16,7 +16,7 @@ from strew.protocol.history import Activation, History
 class Rollback:
     """A request to leave what the user has called `version`: every build of a `tag`, or only that
     with this `artifact`. Without a version, the history says what to leave; for `further` see
-    History.earlier. An activation that has `failed` is undone."""
+    History.repeats_rollback. An activation that has `failed` is undone."""
 
     name: str
     artifact: str = ""
@@ -32,11 +32,6 @@ class RollbackChoice(NamedTuple):
     left: Activation
     target: Activation
     has_begun: bool = False
-
-    @property
-    def returns(self) -> bool:
-        """Whether this rollback undoes another rollback."""
-        return self.target.rolled_back and not self.has_begun
 
 
 def choose_rollback(
@@ -59,19 +54,23 @@ def choose_rollback(
         return RollbackChoice(own, last, has_begun=True) if own is left else None
     if chosen is not None and not last.is_of(*chosen.left.build):
         raise _not_active(name, version_text(name, chosen.left), last)
-    if not request.version and left is not None and history.is_rolling_back:
+    if (
+        not request.version
+        and left is not None
+        and history.repeats_rollback(further=request.further)
+    ):
         return RollbackChoice(left, last, has_begun=True)
     if request.failed is not None:
         target = history.before_rollout()
     elif request.version:
         target = history.before_tag()
-        if target is None and history.rollback_target(further=True) is not None:
+        if target is None and history.rollback_target() is not None:
             raise NotFoundError(
                 f"nothing was changed: only earlier builds of {request.version} are left",
                 hint=f"'strew rollback {name} --further' goes to the last of them",
             )
     else:
-        target = history.rollback_target(further=request.further)
+        target = history.rollback_target()
     if target is None:
         raise _no_target_error(name, history, state.problem)
     return RollbackChoice(last, target)
@@ -92,6 +91,6 @@ def _no_target_error(name: str, history: History, problem: str) -> NotFoundError
     if problem:
         message += f": {problem}"
     elif len({entry.build for entry in history.activations}) > 1:
-        message += " that has not failed, been removed or been rolled back"
+        message += " that has other files, and has not failed, been removed or been rolled back"
         hint = f"'strew show {name} --history' lists them; {hint}"
     return NotFoundError(message, hint=hint)

@@ -31,6 +31,7 @@ from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows, name_of
 from strew.errors import ConfigurationError, DeniedError, NotFoundError
 from strew.limits.backoff import Backoff
+from strew.protocol.history import Activation
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
@@ -59,6 +60,8 @@ class Rollout:
         """The progress of the last wait."""
         self._unknown: list[NodeReport] = []
         """The followers that the last call of `machines` has left out."""
+        self._others: list[NodeReport] = []
+        """The machines of that call for which the activation is not meant."""
         self._absent: set[PeerId] = set()
         """The followers that were away or left out before the first wait. One that returns is no
         longer named as away, so it has to be waited for."""
@@ -90,11 +93,8 @@ class Rollout:
         )
 
     def _is_counted(self, node: NodeReport) -> bool:
-        """Whether a machine will report the activation. Release 0.2.0 activates no series, so the
-        follower of one counts only if it reports an active version."""
-        if self._gets_pointer(node.follows):
-            return node.deployment is not None
-        return self.reaches(node) and bool(releases_of(node, self._name))
+        """Whether a machine will report the activation."""
+        return self.reaches(node) and node.deployment is not None
 
     async def away_at_start(self) -> list[NodeReport]:
         """The followers that are away before the first call of `machines`."""
@@ -116,8 +116,19 @@ class Rollout:
         """All machines that activate versions of this NAME, and report it."""
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
         followers = self.followers_among(nodes)
+        self._others = [node for node in nodes if not self.reaches(node)]
         self._retirements.on_listed(self.client, followers)
         return followers
+
+    def staying_on(self, left: Activation) -> list[NodeReport]:
+        """The machines that run the files of `left`, and that the activation does not reach."""
+        if left.is_of(self._artifact):
+            return []
+        return [
+            node
+            for node in self._others
+            if any(left.is_of(release.artifact) for release in releases_of(node, self._name))
+        ]
 
     def followers_among(self, nodes: Iterable[NodeReport]) -> list[NodeReport]:
         """Like `machines`, for a caller that has the list of all nodes."""
@@ -131,10 +142,10 @@ class Rollout:
 
     def warn_of_unknown(self, out: Listener) -> None:
         """Name the followers that `machines` has left out the last time."""
-        series = f"they follow only some tags of {self._name}, and report no active version yet"
-        for is_series, why in ((False, UNKNOWN_LAYOUT), (True, series)):
-            if nodes := [node for node in self._unknown if keeps_versions(node) == is_series]:
-                out.warn(f"not waited for: {listed(nodes)} ({why}; check there what is active)")
+        if nodes := self._unknown:
+            out.warn(
+                f"not waited for: {listed(nodes)} ({UNKNOWN_LAYOUT}; check there what is active)"
+            )
 
     def _warn_of_previous(self, out: Listener) -> None:
         """Name the followers that take `previous` for the newest version until `current` comes.

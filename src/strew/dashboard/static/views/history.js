@@ -20,9 +20,7 @@ export function History({ name }) {
 function Activations({ name, report }) {
   const rows = report.history.activations.map((entry, place) => ({ ...entry, place })).reverse();
   const active = rows.find((entry) => !entry.partial);
-  // The version to leave, or one that was rolled back, may have the same files under another tag.
-  const alike = rows.filter((entry) => !entry.partial && entry.artifact === report.rollback);
-  const way = alike.find((entry) => entry !== rows[0] && !entry.rolled_back) ?? alike[0];
+  const way = rows.find((entry) => !entry.partial && !entry.rolled_back && entry.artifact === report.rollback);
   const remarks = (entry) =>
     [
       (entry === active || entry === rows[0]) && "active",
@@ -30,7 +28,7 @@ function Activations({ name, report }) {
       entry.rolled_back && "rolled back",
       entry.aborted && "aborted",
       entry.removed && "removed",
-      entry === way && "rollback leads here",
+      entry === way && (way === rows[0] ? "rollback stays here" : "rollback leads here"),
     ].filter(Boolean);
   const version = (entry) => entry.tag || format.shortId(entry.artifact);
   return html`<${Table}
