@@ -396,3 +396,14 @@ async def test_a_release_of_one_file_stays_while_a_program_works_in_its_folder(
             program.kill()
             await program.wait()
         await until(lambda: not file.parent.exists())
+
+
+async def test_a_cached_version_that_is_being_deleted_is_not_fetched_again(tmp_path: Path) -> None:
+    async with serving(tmp_path / "serve") as origin, member(tmp_path / "node", origin) as node:
+        artifact = ArtifactId((await push(origin, version(tmp_path, 1), "app:1")).artifact)
+        await until(lambda: names(node) == ["app:1"])
+        manifest = origin.store.manifest(artifact)
+        await node.artifacts.want(artifact, HoldKind.REQUEST, manifest=manifest).finished
+        shutil.rmtree(node.store.path_of(artifact).parent)  # a deletion changes the index last
+        await node.retention.check()
+        assert not stored(node) and not node.artifacts.running

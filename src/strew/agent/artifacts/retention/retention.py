@@ -322,8 +322,8 @@ class Retention:
     async def _look_for_lost(
         self, listed: Mapping[ArtifactId, StoredArtifact], seen_s: float
     ) -> None:
-        """Download named artifacts again whose files were deleted. The follower does that for its
-        own folder."""
+        """Download pinned and kept artifacts again whose files were deleted. The follower does that
+        for its own folder. The others are a cache, which the keeper may be deleting just now."""
         among = listed if self._settled else None
         for artifact in await in_thread(self._store.lost_places, among):
             stored = listed.get(artifact)
@@ -339,7 +339,10 @@ class Retention:
                 self._end_push(artifact)
                 await self._deleter.delete(stored, seen_s, "its files were deleted")
             elif stored.kind == "held":  # installed ones are restored only by a followed name
-                self._repairs.fetch_again(stored)
+                if stored.pinned or stored.kept:
+                    self._repairs.fetch_again(stored)
+                else:
+                    await self._deleter.free([stored], seen_s)
 
     def _forget_transfers(self, listed: Collection[ArtifactId], seen_s: float) -> None:
         """Drop the old transfers of artifacts that are gone. The follower needs those of the
