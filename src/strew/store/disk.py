@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from operator import attrgetter, eq
 from pathlib import Path
+from typing import NamedTuple
 
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -52,10 +53,10 @@ from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import LocalFilling, OnContent, reuse
 from strew.store.reuse.lookup import LocalContent
 from strew.store.reuse.remnants import KeptBytes, Remnants
-from strew.store.reuse.sharing import share_equal_files, share_later
+from strew.store.reuse.sharing import share_equal_files, share_later, unlink_edited_files
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
-from strew.store.system.footprints import Footprint, Unit, footprint_of
+from strew.store.system.footprints import Footprint, Unit, footprint_of, freed_by
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
 from strew.store.system.private import (
     LOCK_FILE,
@@ -78,6 +79,14 @@ from strew.store.values import (
     ProgressCallback,
     StoredArtifact,
 )
+
+
+class _OwnSizes(NamedTuple):
+    """The sizes of the store's own artifacts and their total, in one state of the index."""
+
+    state: tuple[int, int]
+    sizes: dict[ArtifactId, Footprint]
+    size_bytes: int
 
 
 class DiskStore:
@@ -104,6 +113,7 @@ class DiskStore:
         be used.
         """
         self._keeps_owners = keeps_owners
+        self._own_sizes: _OwnSizes | None = None
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
             for below in (self.folder, self.folder / "held", self.folder / "manifests"):
@@ -281,6 +291,7 @@ class DiskStore:
                 download = self._begin_at(manifest, root, kind, conversion)
             elif download is None and isinstance(copy, LocalCopy) and _is_damaged(copy):
                 self._record_placed(copy)
+                unlink_edited_files(catalogue, copy)
                 repair.begin(copy)
             if download is not None:
                 catalogue.record_download(download, is_only_place=copy is None)
@@ -723,7 +734,7 @@ class DiskStore:
             copy = self._catalogue.known(artifact)
             if copy is None or copy.is_cached:
                 return ""
-            share_equal_files(self._catalogue, copy)
+            share_equal_files(self._catalogue, copy, is_mounted=True)
             try:
                 return link_verified(copy, str(folder))
             except OSError as error:
@@ -871,9 +882,24 @@ class DiskStore:
         the others."""
         self._catalogue.index.set_held(artifacts)
 
-    def own_bytes(self) -> int:
-        """The size of the artifacts in the store's own folder, except the cached ones."""
-        return self._catalogue.index.own_bytes()
+    def own_bytes(self, enough_bytes: int) -> int:
+        """The size of the artifacts in the store's own folder, except the cached ones. Shared files
+        count once, unless the plain sum is at most `enough_bytes`: finding them takes a walk."""
+        size_bytes = self._catalogue.index.own_bytes()
+        return size_bytes if size_bytes <= enough_bytes else self._measured().size_bytes
+
+    def own_sizes(self) -> Mapping[ArtifactId, Footprint]:
+        """What each of these artifacts counts for `own_bytes`."""
+        return self._measured().sizes
+
+    def _measured(self) -> _OwnSizes:
+        """Measure the store's own artifacts, unless none has changed since the last time."""
+        index = self._catalogue.index
+        state, known = (index.saves, index.own_bytes()), self._own_sizes
+        if known is None or known.state != state:
+            sizes = collection.own_sizes(index.all())
+            known = self._own_sizes = _OwnSizes(state, sizes, freed_by(sizes.values()))
+        return known
 
     def folders_with_candidates(self) -> list[str]:
         """The store's own folder, and the folders of incomplete and replaced artifacts outside

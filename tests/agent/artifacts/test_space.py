@@ -20,6 +20,8 @@ from tests.agent.artifacts.test_deleting import without_retention as without_ret
 from tests.agent.artifacts.test_fetches import named
 from tests.agent.artifacts.test_holds import manifest_of, put_all, receive_all
 from tests.agent.gossiping_fleet import member
+from tests.store.makers import fetch, write_file
+from tests.support.memory_store import MemoryStore
 
 UNIT = 1 << 20
 """The size of each artifact, and what the setting `keep-free` leaves."""
@@ -211,6 +213,21 @@ async def test_the_cache_keeps_its_own_limit_and_what_is_left_of_the_stores(
         assert disk.left() == ["pinned", *names[-left:], "stored"]
         await disk.node.space.admit_cached(UNIT)
         assert len(disk.left()) == 2 + left - 1
+
+
+async def test_versions_that_share_their_files_count_once_for_the_stores_limit(disk_with, tmp_path):
+    async with disk_with("old stored", store_limit_bytes=3 * UNIT) as disk:
+        store, origin = disk.node.store, MemoryStore()
+        (model := tmp_path / "model").mkdir()
+        write_file(model / "weights", UNIT)
+        for number in range(3):
+            write_file(model / "config", 10 + number)
+            fetch(store, origin, origin.ingest(model), None)
+        await disk.node.space.check()
+        assert len(store.ids()) == 4
+        await disk.add("new stored", "newest stored")
+        await disk.node.space.check()
+        assert disk.left() == ["new stored", "newest stored"] and len(store.ids()) == 2
 
 
 def let_time_pass(monkeypatch):

@@ -447,3 +447,40 @@ def test_a_download_that_lacks_inodes_takes_none(
     with pytest.raises(DiskError) as refusal:
         store.begin(all_new, app)
     assert "df -i" in refusal.value.hint and os.listdir(into) == ["app"]
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+def test_a_mounted_version_shares_files_with_the_installed_one(
+    store: DiskStore, origin: MemoryStore, into: Path, model: Path, tmp_path: Path, is_pinned: bool
+) -> None:
+    first, expected = origin.ingest(model), (model / "weights").read_bytes()
+    write_file(model / "config", 11)
+    installed = fetch(store, origin, origin.ingest(model), into / "model")
+    fetch(store, origin, first, None)
+    if is_pinned:
+        store.pin(first.id)
+    (volume := tmp_path / "volume").mkdir()
+    assert store.link(first.id, volume)
+    assert (volume / "weights").samefile(installed / "weights") != is_pinned
+
+    overwrite(installed / "weights", MIB, b"an edit")
+    assert bool(store.link(first.id, volume)) == is_pinned
+    fetch(store, origin, first, None)
+    assert store.link(first.id, volume) and (volume / "weights").read_bytes() == expected
+    assert b"an edit" in (installed / "weights").read_bytes()
+
+
+def test_a_shared_file_counts_once_for_the_limit(
+    store: DiskStore, origin: MemoryStore, model: Path, tmp_path: Path
+) -> None:
+    versions = []
+    for number in range(3):
+        write_file(model / "config", 100 + number)
+        versions.append(origin.ingest(model))
+        fetch(store, origin, versions[-1], None)
+        assert 2 * MIB < store.own_bytes(0) < 2 * MIB + KIB
+    (volume := tmp_path / "volume").mkdir()
+    assert store.link(versions[0].id, volume)  # links outside of the store change nothing
+    assert store.gc(limit_bytes=3 * MIB, dry_run=False) == []
+    assert len(store.gc(limit_bytes=MIB, dry_run=False)) == 3
+    assert store.own_bytes(-1) == 0

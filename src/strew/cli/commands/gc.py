@@ -30,8 +30,10 @@ from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageErro
 from strew.settings.config import Precedence
 from strew.settings.quantity import format_size, parse_size
 from strew.store.disk import DiskStore, in_use
+from strew.store.index.collection import own_sizes
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
+from strew.store.system.footprints import freed_by
 from strew.store.system.room import KeepFree
 from strew.store.target import hidden
 from strew.store.target.leftovers import is_unused_part
@@ -98,14 +100,16 @@ def gc(
         _require_stored(named, surveys)
     gone: list[IndexRow] = []
     kept: list[Kept] = []
-    mirrored = Mirrored()
+    mirrored, freed_bytes = Mirrored(), 0
     for survey in surveys:
         ours = [row for row in survey.rows if row.artifact in named]
         mounted = volumes.taken(survey.folder)
         chosen = survey.droppable(limit_bytes, mounted)
         going = {row.artifact: row for row in (*chosen, *ours)}
         is_in_use = survey.is_in_use()
-        room_bytes = _room_for_mirrored(survey, limit_bytes, found.settings.mirror_keep_bytes)
+        sizes = own_sizes(survey.rows)
+        left_bytes = None if limit_bytes is None else max(0, limit_bytes - freed_by(sizes.values()))
+        room_bytes = _room_for_mirrored(survey, left_bytes, found.settings.mirror_keep_bytes)
         surplus_bytes = max(0, survey.cached.size_bytes - room_bytes)
         if is_in_use and not dry_run:
             if ours or (limit is not None and not named):
@@ -125,9 +129,9 @@ def gc(
             mirrored.kept_bytes + survey.cached.size_bytes - surplus_bytes,
         )
         gone += going.values()
+        freed_bytes += freed_by(sizes[artifact] for artifact in going.keys() & sizes)
         kept += _kept_in(survey, going, mounted, out, is_in_use=is_in_use)
-    freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
-    freed_bytes += sum(leftover.size_bytes for leftover in unused)
+    freed_bytes += mirrored.freed_bytes + sum(leftover.size_bytes for leftover in unused)
     if not dry_run:
         for leftover in unused:
             leftover.delete()
@@ -194,11 +198,9 @@ def _require_data_folder(survey: StoreInspection, left_over: list[Leftover]) -> 
         raise NotFoundError(f"no store in {str(survey.folder)!r}", hint="check --data")
 
 
-def _room_for_mirrored(survey: StoreInspection, limit_bytes: int | None, own: int | None) -> int:
+def _room_for_mirrored(survey: StoreInspection, left_bytes: int | None, own: int | None) -> int:
     """How much of what came through mirrors may stay: what other artifacts leave of the limit, at
     most its `own` limit."""
-    stored_bytes = sum(row.size_bytes for row in survey.rows if row.kind == "held")
-    left_bytes = None if limit_bytes is None else max(0, limit_bytes - stored_bytes)
     return min(size for size in (survey.cached.size_bytes, left_bytes, own) if size is not None)
 
 

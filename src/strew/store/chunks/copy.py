@@ -297,6 +297,10 @@ class ReadableCopy:
         """Whether a chunk of a file is missing."""
         return any(index not in self.have for index in self.manifest.chunks_of_file(entry_index))
 
+    def was_written(self, entry_index: int) -> bool:
+        """Whether a check has found that somebody wrote to a file since it was installed."""
+        return entry_index in self._signed_anew
+
     def set_signatures(self, signatures: "array[int]") -> None:
         """Take the signatures of files that were just verified."""
         self.signatures = signatures

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -10,6 +11,13 @@ from strew.errors import StrewError
 from strew.store.index.database import IndexRow
 from strew.store.index.manifests import ManifestFiles
 from strew.store.system.folders import kind_at, remove
+from strew.store.system.footprints import (
+    Footprint,
+    among_themselves,
+    footprint_of,
+    freed_by,
+    in_turn,
+)
 from strew.store.system.posix import disk_error
 from strew.store.target import parts
 
@@ -20,6 +28,18 @@ def in_order(rows: Iterable[IndexRow]) -> list[IndexRow]:
     """Artifacts in the order in which `strew gc` deletes them: incomplete ones before
     complete ones, and of each the one that was used longest ago first."""
     return sorted(rows, key=lambda row: (row.state == "complete", row.last_used_unix_s))
+
+
+def own_sizes(rows: Iterable[IndexRow]) -> dict[ArtifactId, Footprint]:
+    """What the store's own artifacts count for its limit. Folders are walked, so that a file which
+    several of them share counts once."""
+
+    def size_of(row: IndexRow) -> Footprint:
+        path = row.root if row.state == "complete" else parts.part_path(row.root, row.artifact)
+        found = footprint_of(path, "content") if row.is_tree else None
+        return found or Footprint(row.size_bytes, Counter())
+
+    return among_themselves({row.artifact: size_of(row) for row in rows if row.kind == "held"})
 
 
 def choose(
@@ -38,14 +58,17 @@ def choose(
     going = [row for row in lost if not row.is_published]
     gone = {row.artifact for row in lost}
     own = [row for row in rows if row.kind == "held" and row.artifact not in gone]
-    own_bytes = sum(row.size_bytes for row in own)
-    for row in in_order(own):
-        if short_bytes <= 0 and (limit_bytes is None or own_bytes <= limit_bytes):
+    if limit_bytes is None and short_bytes <= 0:
+        return going
+    sizes = own_sizes(own)
+    if limit_bytes is not None:
+        short_bytes = max(short_bytes, freed_by(sizes.values()) - limit_bytes)
+    free = (row for row in in_order(own) if not (row.stays or is_busy(row.artifact)))
+    for row, _, freed_bytes in in_turn(((row, sizes[row.artifact]) for row in free), Counter()):
+        if short_bytes <= 0:
             break
-        if not (row.stays or is_busy(row.artifact)):
-            going.append(row)
-            own_bytes -= row.size_bytes
-            short_bytes -= row.size_bytes
+        going.append(row)
+        short_bytes -= freed_bytes
     return going
 
 

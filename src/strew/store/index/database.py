@@ -235,6 +235,8 @@ class Index:
         self._saved: set[ArtifactId] = set()
         self.deletions = 0
         """How many artifacts were deleted since the index was opened."""
+        self.saves = 0
+        """How often an artifact outside of the cache was added or moved, or files were replaced."""
         keep_database_private(path)
         try:
             self._db = sqlite3.connect(
@@ -284,6 +286,7 @@ class Index:
     def _note_saved(self, artifact: ArtifactId) -> None:
         with self._lock:
             self._saved.add(artifact)
+            self.saves += 1
 
     def take_saved(self) -> set[ArtifactId]:
         """The artifacts outside of the cache that were added or moved since the last call."""
@@ -437,6 +440,8 @@ class Index:
             "UPDATE artifacts SET signatures=?, lost=? WHERE artifact=?",
             (signatures, lost, artifact),
         )
+        with self._lock:
+            self.saves += 1
 
     def set_pinned(self, artifact: ArtifactId, pinned: bool) -> None:
         """Set whether `gc` keeps the artifact because this machine is its origin."""

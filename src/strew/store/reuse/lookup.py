@@ -74,6 +74,12 @@ class LocalContent:
         copies = (self._intact_folder(artifact, kind) for artifact in dict.fromkeys(ranked))
         return islice(filter(None, copies), ALIKE_MAX)
 
+    def installed_folders(self) -> Iterator[LocalCopy]:
+        """The newest intact folders with the manifest's name that are installed."""
+        rows = self._index.named(self._manifest.name)[::-1]
+        copies = (self._intact_folder(row.artifact, "installed") for row in rows)
+        return islice(filter(None, copies), ALIKE_MAX)
+
     def files(self) -> Iterator[tuple[int, LocalCopy, int]]:
         """The large files that a folder in the store probably has too, under any path: the index
         of each, that folder, and the index there. They are found by a chunk in their middle."""

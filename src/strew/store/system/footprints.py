@@ -4,7 +4,7 @@ with the last of them."""
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple, TypeVar
 
 from strew.store.system.folders import folder_of, opened_folder, walk
@@ -45,11 +45,14 @@ class Footprint(NamedTuple):
         return self.own + sum(file.amount for file in self.linked)
 
 
-def footprint_of(path: str, unit: Unit = "bytes") -> Footprint | None:
+def footprint_of(path: str, unit: Unit | Literal["content"] = "bytes") -> Footprint | None:
     """Measure a file or folder. Returns None if it cannot be read. A single file counts as not
-    shared, because its other links are loans, which end soon."""
+    shared, because its other links are loans, which end soon. The unit `content` is the bytes in
+    files, without the rest of their last blocks."""
 
     def amount_of(status: os.stat_result) -> int:
+        if unit == "content":
+            return min(status.st_size, allocated_bytes(status)) * stat.S_ISREG(status.st_mode)
         return allocated_bytes(status) if unit == "bytes" else 1
 
     own, linked = 0, Counter[LinkedFile]()
@@ -70,6 +73,25 @@ def footprint_of(path: str, unit: Unit = "bytes") -> Footprint | None:
     return Footprint(own, linked)
 
 
+def among_themselves(footprints: Mapping[_Key, Footprint]) -> dict[_Key, Footprint]:
+    """The footprints as they would be if their files had no links elsewhere."""
+    links = Counter[int]()
+    for footprint in footprints.values():
+        for file, count in footprint.linked.items():
+            links[file.inode] += count
+    return {
+        key: Footprint(
+            own, Counter({f._replace(links=links[f.inode]): n for f, n in shared.items()})
+        )
+        for key, (own, shared) in footprints.items()
+    }
+
+
+def freed_by(footprints: Iterable[Footprint]) -> int:
+    """What the deletion of all of these frees."""
+    return sum(freed for *_, freed in in_turn(enumerate(footprints), Counter()))
+
+
 def first_that_free(
     need: int,
     unit: Unit,
@@ -83,7 +105,7 @@ def first_that_free(
     deletion is left out unless it matters to the need."""
     chosen: dict[_Key, Footprint] = {}
     going, surplus = Counter[LinkedFile](), -need
-    for key, footprint, freed in _in_turn(footprints if need > 0 else (), going):
+    for key, footprint, freed in in_turn(footprints if need > 0 else (), going):
         chosen[key] = footprint
         if (surplus := surplus + freed) >= 0:
             break
@@ -100,10 +122,10 @@ def first_that_free(
         if freed <= max(0, surplus) or (surplus < 0 and not is_much):
             del chosen[key]
             surplus -= freed
-    return {key: freed for key, _, freed in _in_turn(chosen.items(), Counter())}
+    return {key: freed for key, _, freed in in_turn(chosen.items(), Counter())}
 
 
-def _in_turn(
+def in_turn(
     footprints: Iterable[tuple[_Key, Footprint]], going: Counter[LinkedFile]
 ) -> Iterator[tuple[_Key, Footprint, int]]:
     """What each deletion frees after those before it. `going` collects their links."""

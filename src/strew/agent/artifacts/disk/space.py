@@ -203,7 +203,8 @@ class Space:
             yield Need(why, self._folder, surplus_bytes, "cached", is_size_limit=True)
         if (limit_bytes := settings.store_limit_bytes) is not None:
             why = "the store is above store-limit"
-            if (surplus_bytes := self._store.own_bytes() + cached_bytes - limit_bytes) > 0:
+            own_bytes = self._store.own_bytes(limit_bytes - cached_bytes)
+            if (surplus_bytes := own_bytes + cached_bytes - limit_bytes) > 0:
                 takes: Literal["all", "cached"] = "cached" if coming_bytes else "all"
                 yield Need(why, self._folder, surplus_bytes, takes, is_size_limit=True)
         left_bytes, free_bytes = self._left_bytes(), unused_bytes(self._folder)
@@ -230,7 +231,8 @@ class Space:
         for folder in folders:
             yield unused_bytes(folder) - self._aim_bytes(folder)
         if (limit_bytes := self._settings.store_limit_bytes) is not None:
-            yield limit_bytes - self._store.own_bytes() - self._store.cache.usage().size_bytes
+            left_bytes = limit_bytes - self._store.cache.usage().size_bytes
+            yield left_bytes - self._store.own_bytes(left_bytes)
 
     def _short_disks(self, folders: list[str]) -> Iterator[Need]:
         """The needs of the disks that are short of space or inodes. To be called in a thread."""

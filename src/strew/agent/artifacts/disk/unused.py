@@ -46,8 +46,7 @@ class Need(NamedTuple):
     """Which artifacts may be deleted. `stored` is all but the mirrors' cache."""
     unit: Unit = "bytes"
     is_size_limit: bool = False
-    """Whether the need counts the full sizes of the store's own artifacts, not the blocks of a
-    disk."""
+    """Whether the need counts the content of the store's own artifacts, not a disk's blocks."""
     takes_useful: bool = False
     """Whether artifacts with the file name of a running download may be deleted too."""
     is_precaution: bool = False
@@ -118,11 +117,13 @@ class Unused:
         spared = self._spared()
 
         def measured() -> Iterator[tuple[ArtifactId, Footprint]]:
+            own_sizes = cache(self._store.own_sizes)
             for candidate in self._candidates(need, spared):
                 if (artifact := candidate.artifact) in passed_over:
                     continue
                 if need.is_size_limit:
-                    yield artifact, Footprint(candidate.size_bytes, Counter())
+                    size = None if candidate.cached else own_sizes().get(artifact)
+                    yield artifact, size or Footprint(candidate.size_bytes, Counter())
                 elif footprint := self._store.footprint(artifact, need.unit):
                     yield artifact, footprint  # without one, its disk may not be mounted
 
