@@ -64,7 +64,7 @@ async def serving(folder: Path, **settings: Any) -> AsyncIterator[Process]:
 
 async def push(origin: Process, path: Path, reference: str) -> Publication:
     """Hand a file over to `serve` from a process of its own, and give it a name there."""
-    store = DiskStore(path.with_name(f"store of {reference}"))
+    store = DiskStore(path.with_name(f"store of {reference}".replace("/", " ")))
     manifest = store.ingest(path)
     publisher_settings = settings_in(path.with_name("publisher"))
     async with open_guest(publisher_settings, store, KEY) as publisher:

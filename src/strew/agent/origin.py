@@ -175,7 +175,7 @@ class OriginProcess(Process):
         history = HistoryHandlers(fleet, self.publisher, gate, self.clients)
         handlers = {
             **views.handlers(),
-            **NameHandlers(self.publisher, gate, history).handlers(),
+            **NameHandlers(self.publisher, gate, history, fleet, self.clients).handlers(),
             **history.handlers(),
             **ProgressHandlers(events.observer, events.feed, has_publications=False).handlers(),
             **views.gossip_handlers(),

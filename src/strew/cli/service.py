@@ -21,7 +21,7 @@ from strew.cli.terminal.streams import write_in_background
 from strew.client.machine.systemd import record_settings, with_unit_folder
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.settings.changes import refuse_emptied_file, reloaded
+from strew.settings.changes import refuse_emptied_file, refuse_misplaced_names, reloaded
 from strew.settings.config import Configuration, Role
 from strew.settings.settings import Settings
 
@@ -118,6 +118,7 @@ class SettingsSource:
             nonlocal latest
             latest = self._load()
             refuse_emptied_file(applied, latest)
+            refuse_misplaced_names(agent.settings, latest.settings)
             if prepare is not None:
                 prepare(reloaded(agent.settings, latest.settings))
             return latest.settings

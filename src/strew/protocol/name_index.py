@@ -277,16 +277,18 @@ class NameIndex:
             return [entry[3] for entry in self._by_file.get(name, ())]
 
     def newer(self, names: Sequence[Publication], limit: int) -> list[Publication]:
-        """The last `limit` names that were given to other artifacts with the same file name after
-        these names of one artifact."""
+        """The last `limit` names that replace these names of one artifact: later ones of their
+        NAMEs, given to other artifacts with the same file name."""
         if not names or not names[0].name:  # container images have none
             return []
         last = max(record.version for record in names)
+        own = set(map(_name_of, names))
         with self._lock:
-            same = [entry[3] for entry in self._by_file.get(names[0].name, [])[-limit:]]
+            same = (entry[3] for entry in reversed(self._by_file.get(names[0].name, [])))
+            latest = list(islice((record for record in same if _name_of(record) in own), limit))
         return [
             record
-            for record in same
+            for record in reversed(latest)
             if record.version > last and record.artifact != names[0].artifact
         ]
 

@@ -79,7 +79,8 @@ NOWHERE: Final = Position("", NUMBERS)
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The active version of a NAME on a node. `version` is that of the record that activated it,
     `line` the last line of its hook's output. A version that `is_refused` could not be put into its
-    place, so it has failed without becoming active."""
+    place, so it has failed without becoming active. `owner` is the NAME that its place belongs to,
+    if that is another one with the same files."""
 
     name: Annotated[str, msgspec.Meta(max_length=128)]
     tag: Annotated[str, msgspec.Meta(max_length=128)]
@@ -88,6 +89,7 @@ class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     state: ReleaseState = "done"
     line: ReasonText = ""
     is_refused: bool = False
+    owner: Annotated[str, msgspec.Meta(max_length=128)] = ""
 
 
 class Deleted(msgspec.Struct, frozen=True, kw_only=True):

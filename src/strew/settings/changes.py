@@ -38,6 +38,17 @@ def reloaded(running: Settings, new: Settings) -> Settings:
     return structs.replace(running, **values)
 
 
+def refuse_misplaced_names(running: Settings, new: Settings) -> None:
+    """Raises ConfigurationError if further names would be installed in a folder or a layout that
+    the `new` settings no longer have."""
+    keys = [key for key in ("into", "layout") if getattr(running, key) != getattr(new, key)]
+    if keys and not set(new.follow) <= set(running.follow):
+        raise ConfigurationError(
+            f"'follow' has new patterns, but the change of {keys[0]!r} needs a restart",
+            hint="restart it, which applies both settings",
+        )
+
+
 def refuse_emptied_file(before: Configuration, after: Configuration) -> None:
     """Raises ConfigurationError if a file that had settings is now empty or gone. A full disk or an
     interrupted copy leaves such a file, and all its settings would return to their defaults."""

@@ -298,7 +298,7 @@ class Tracker:
         return {
             "rows": self.exchange.handle,
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
-            **NameHandlers(self, self.gate, history).handlers(),
+            **NameHandlers(self, self.gate, history, self.fleet, clients).handlers(),
             **history.handlers(),
             **ProgressHandlers(self.observer, self.feed, has_publications=True).handlers(),
             **AnnounceHandlers(self, self.gate).handlers(),

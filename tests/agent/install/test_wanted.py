@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from strew.agent.install.followed_names import FollowedNames
+from strew.agent.install.owners import Owners
 from strew.agent.install.places import (
     FlatPlaces,
     VersionPlaces,
@@ -42,10 +43,10 @@ A, B, C = (artifact_id_of(letter) for letter in (b"a", b"b", b"c"))
 
 
 @pytest.mark.parametrize("seed", range(10))
-async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path, seed):
+async def test_each_file_has_the_last_kept_version_of_its_first_name(tmp_path, seed):
     rng, names, surplus, patterns = random.Random(seed), NameIndex(), frozenset(), ("a:*",)
     files = {artifact_id_of(b"%d" % number): f"file{number % 3}" for number in range(9)}
-    wanted, before = Wanted(FlatPlaces(tmp_path)), {}
+    wanted, before = Wanted(FlatPlaces(tmp_path, Owners(None))), {}
     for version in range(1, 100):
         move, reference = rng.random(), f"{rng.choice('ab')}:{rng.randrange(4)}"
         if move < 0.6:
@@ -58,12 +59,16 @@ async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path
         else:
             patterns = rng.choice([("a:*",), ("b:*",), ("a:*", "b:*")])
         moved = await wanted.update(FollowedNames(names, patterns), surplus)
-        expected = {
-            record.name: record
-            for record in sorted(names.present(), key=lambda record: record.version)
-            if f"{record.reference[0]}:*" in patterns and record.artifact not in surplus
-        }
-        assert wanted.by_place == expected
+        followed = [r for r in names.present() if f"{r.reference[0]}:*" in patterns]
+        kept = [record for record in followed if record.artifact not in surplus]
+        expected = wanted.by_place.copy()
+        for file in set(files.values()):
+            owner = next((r.reference[0] for r in followed if r.name == file), "")
+            own = [r for r in followed if (r.name, r.reference[0]) == (file, owner)]
+            if own and own[-1] in kept:
+                assert expected[file].artifact == own[-1].artifact
+            else:
+                assert expected.get(file) == next((r for r in reversed(own) if r in kept), None)
         assert moved == {name for name in files.values() if before.get(name) != expected.get(name)}
         assert set(filter(wanted.__contains__, files)) == {r.artifact for r in expected.values()}
         assert wanted.places_of(files) == set(expected)
@@ -73,7 +78,7 @@ async def test_each_file_has_the_last_version_that_is_followed_and_kept(tmp_path
 @pytest.mark.parametrize("is_withdrawn", [False, True])
 async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_path, is_withdrawn):
     old, installed = record_of("app:1", A, 1), record_of("app:2", B, 5)
-    wanted, names = Wanted(FlatPlaces(tmp_path)), index_of(old)
+    wanted, names = Wanted(FlatPlaces(tmp_path, Owners(None))), index_of(old)
     followed = FollowedNames(names, ("app:*",))
     await wanted.update(followed, ())
     wanted.set_earlier({"app": InstalledEarlier(5, "app:2")})
@@ -90,7 +95,9 @@ async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_p
 def test_a_version_counts_before_a_pointer_to_it(tmp_path):
     records = [record_of("app:current", A, 1), record_of("app:1", A, 2)]
     names = index_of(*records, record_of("app:previous", B, 3))
-    in_flat = [record.reference for record in FlatPlaces(tmp_path).names_at("app", names)]
+    in_flat = [
+        record.reference for record in FlatPlaces(tmp_path, Owners(None)).names_at("app", names)
+    ]
     assert in_flat == ["app:1", "app:current", "app:previous"]
     assert list(VersionPlaces(tmp_path, None).names_at(A, names)) == records[::-1]
 
@@ -137,7 +144,7 @@ def test_a_release_is_overtaken_when_its_tag_names_another_artifact(tmp_path, st
     store.begin(manifest, path)
     places, stored = VersionPlaces(into, store), store.find(manifest.id)
     assert installed_tag(path, into, manifest.id) == tag.replace("current", "")
-    assert places.has(path) and not FlatPlaces(into).has(path)
+    assert places.has(path) and not FlatPlaces(into, Owners(None)).has(path)
     for reference, artifact, expected in (
         (f"org/app:{tag}", A, A),
         (f"org/app:{tag}", manifest.id, None),

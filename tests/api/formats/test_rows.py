@@ -78,8 +78,8 @@ def test_equal_files_under_two_tags_have_one_tag_in_a_row() -> None:
     assert (row.wanted_tag, row.active_tag, row.state) == ("stable", "stable", "done")
 
 
-def test_on_a_flat_machine_a_later_name_takes_the_place_of_a_file() -> None:
-    """With equal files the earlier NAME is in place too, and keeps the result of its own hook."""
+def test_on_a_flat_machine_names_with_equal_files_share_a_place() -> None:
+    """The earlier NAME keeps the result of its own hook."""
     trial = replace(named("1", "1", 1), reference="trial:1")
     app = Release(name="app", tag="1", artifact=trial.artifact, version=2)
     failure = replace(app, name="trial", version=1, state="failed", line="no such unit")
@@ -90,7 +90,20 @@ def test_on_a_flat_machine_a_later_name_takes_the_place_of_a_file() -> None:
         "app": ("done", ""),
         "trial": ("failed", "no such unit"),
     }
-    assert [row.name for row in all_rows([trial, named("2", "2", 2)], machine)] == ["app"]
+
+
+def test_a_name_whose_place_is_taken_has_failed() -> None:
+    app, docs = named("1", "1", 1), replace(named("2", "2", 2), reference="docs:2")
+    own = Release(name="app", tag="1", artifact=app.artifact, version=1)
+    refused = Release(
+        name="docs", tag="2", artifact=docs.artifact, version=2, state="failed", is_refused=True
+    )
+    machine = replace(node(PEERS[0], "1", layout="flat"), follows=("*",))
+    rows = all_rows([app, docs], reporting(machine, releases=(own, refused)))
+    assert {row.name: (row.state, row.active_tag) for row in rows} == {
+        "app": ("done", "1"),
+        "docs": ("failed", ""),
+    }
 
 
 def test_a_failed_hook_is_pending_once_its_version_is_activated_again() -> None:

@@ -9,6 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from strew.errors import ConfigurationError
+from strew.settings.changes import refuse_misplaced_names
+from strew.settings.config import load
+from strew.settings.settings import Settings
 from tests.support.processes import PATIENCE_S, Running, call, environment, until
 
 pytestmark = pytest.mark.slow
@@ -87,6 +91,18 @@ def test_a_node_follows_names_only_with_a_folder_for_them(tmp_path: Path) -> Non
         assert code == 9 and "restart it" in said
     finally:
         assert process.stop() == 0
+
+
+@pytest.mark.parametrize("moved", [{"into": "/srv/other"}, {"layout": "releases"}])
+def test_new_names_are_not_installed_in_the_place_of_the_old_settings(moved: dict) -> None:
+    def settings(*follow: str, **more: str) -> Settings:
+        return load({"into": "/srv/app", "follow": follow} | more, environ={}).settings
+
+    running = settings("app:*", "web:*")
+    refuse_misplaced_names(running, settings("app:*", "db:*"))
+    refuse_misplaced_names(running, settings("app:*", **moved))
+    with pytest.raises(ConfigurationError, match="needs a restart"):
+        refuse_misplaced_names(running, settings("app:*", "db:*", **moved))
 
 
 HANGUP_AT_FIRST_IMPORT = """

@@ -144,10 +144,9 @@ def test_a_user_who_cannot_read_the_settings_is_told_so(
     unit, access = machine.has_run("node", NODE), os.access
     DiskStore(machine.root / "home/.local/share/strew/node").close()
     monkeypatch.setattr(os, "access", lambda path, how: path != unit.settings and access(path, how))
-    for words in (("key", "revoke", ALICE.public.id), ("key", "show"), ("gc",)):
+    for words in (("key", "revoke", ALICE.public.id), ("key", "show"), ("gc",), ("config",)):
         done = machine.call(*words)
         assert done.code == 9 and "use sudo" in done.final["message"]
-    assert "use sudo" in machine.call("config", "show").events[0]["message"]
 
 
 def test_with_both_services_the_keys_of_both_are_shown(machine: Machine) -> None:

@@ -95,7 +95,9 @@ class Host:
 
     def push(self, tag: int, *flags: str, size: int = 300_000, **env: str) -> Done:
         (self.home / "secret-file").write_bytes(CONTENT * 99 + os.urandom(size) + b"%d" % tag)
-        return self.run("push", "secret-file", f"secret-app:{tag}", "--expect=0", *flags, **env)
+        if not any(flag.startswith("--expect") for flag in flags):
+            flags = ("--expect=0", *flags)
+        return self.run("push", "secret-file", f"secret-app:{tag}", *flags, **env)
 
     def has(self, tag: int) -> bool:
         path = self.home / "in/secret-file"

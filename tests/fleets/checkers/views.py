@@ -165,9 +165,7 @@ class _Look:
         for listed in listing:
             name, _, tag = listed["reference"].partition(":")
             artifact, at_s = listed["artifact"], listed["published_unix_s"]
-            record = Record(
-                name, tag, artifact, listed["name"], at_s, facts.files_of(artifact), tag
-            )
+            record = Record(name, tag, artifact, at_s, facts.files_of(artifact), tag)
             if record.is_pointer and (content := self._fleet.records.contents.get(artifact)):
                 record = replace(
                     record, version=self._views.activated_tag(name, tag, content.about)

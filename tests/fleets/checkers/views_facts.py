@@ -32,7 +32,6 @@ class Record:
     name: str
     tag: str
     artifact: str
-    file_name: str
     published_s: float
     files: Files | None
     version: str
@@ -191,9 +190,6 @@ class Facts:
         wanted = pointer
         if host.layout == "flat":
             wanted = _newest_followed(host, own)
-            rivals = [r for r in records if wanted and r.file_name == wanted.file_name]
-            if wanted and _newest_followed(host, rivals).artifact != wanted.artifact:
-                pointer = wanted = None  # a version of another name has replaced its file
         runs, view = self._runs(host, name), self._installed.views[host.name, name][-1]
         present = frozenset(content.files for content in view.present)
         since_s = self._fleet.now if is_running(host) else self.heard_until_s(host)

@@ -21,12 +21,13 @@ from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.driver import Driver
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
-from strew.agent.install.places import CURRENT_LINK, installed_tag, release_folder
+from strew.agent.install.places import installed_tag, release_folder
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import name_of
-from strew.errors import DiskError, NotFoundError, StrewError
+from strew.discovery.announce.places import CURRENT_LINK, nesting_of
+from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
@@ -124,7 +125,8 @@ class Activator:
         if with_links:
             due += await in_thread(self._moved, self._done.copy())
         for name in due:
-            if name in self._active and self._active[name].artifact in wanted:
+            record = self._active.get(name)
+            if record and (record.artifact in wanted or nesting_of(record.reference)):
                 await self._activate(name)
 
     def _moved(self, done: Mapping[str, Publication]) -> list[str]:
@@ -163,6 +165,8 @@ class Activator:
             held.enter_context(await self._artifacts.secure(record.artifact))
             artifact, now_s = record.artifact, clocks.unix_s()
             try:
+                if nesting := nesting_of(record.reference):
+                    raise ConfigurationError(nesting)
                 path, is_linked = await in_thread(self._look, name, artifact)
                 if path is None:
                     return

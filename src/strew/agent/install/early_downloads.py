@@ -21,6 +21,7 @@ from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.artifacts.running.targets import Followed
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
+from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import Places
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
@@ -135,7 +136,7 @@ class EarlyDownloads:
             return refusal.message
         if self._names.index().has_artifact(notice.artifact):
             return "the artifact has a name already"
-        return ""
+        return self._places.refusal(notice, FollowedNames(self._names.index(), self._patterns))
 
     def _obstacle(self, place: Followed) -> str:
         """Why no early download to a place can begin now; empty if it can."""

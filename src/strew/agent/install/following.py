@@ -1,7 +1,8 @@
 """Keeps the folder of a node that follows names up to date.
 
 What belongs in the folder (strew.agent.install.wanted) depends on the known names only, not on the
-order in which they came or what the process did before a restart. `check` compares names and folder
+order in which they came or what the process did before a restart. But a place stays with its owner
+(strew.agent.install.owners). `check` compares names and folder
 after each change, for the places that changed, and every few seconds for all: it downloads what is
 missing, also what was deleted, cancels downloads of replaced versions, and reports to the fleet
 why an artifact is not in the folder. A place is looked at again until it has what belongs there and
@@ -32,12 +33,13 @@ from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
 from strew.agent.install.late import LateDownloads
+from strew.agent.install.owners import Claim, Owners
 from strew.agent.install.places import Places
-from strew.agent.install.wanted import InstalledEarlier, Wanted
+from strew.agent.install.wanted import InstalledEarlier, Refusal, Wanted
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
-from strew.content.paths import display_name
 from strew.content.reference import parse_name
+from strew.discovery.announce.patterns import name_of
 from strew.errors import DiskError, IntegrityError, StrewError
 from strew.lifecycle.holds import TARGET_RANK, HoldKind
 from strew.lifecycle.states import LifeState
@@ -79,6 +81,7 @@ class Follower:
         self,
         patterns: tuple[str, ...],
         places: Places,
+        owners: Owners,
         activator: Activator | None,
         hooks: Hooks,
         driver: Driver,
@@ -93,6 +96,7 @@ class Follower:
         of each file."""
         self._patterns = patterns
         self._places = places
+        self._owners = owners
         self._activator = activator
         self._hooks = hooks
         self._driver = driver
@@ -104,6 +108,7 @@ class Follower:
         self._versions = versions
         self.early = EarlyDownloads(patterns, places, driver, artifacts, names, trusting)
         hooks.outdate(places.has_other)
+        hooks.owner_at = owners.name_at
         hooks.on_success = versions.succeeded
         hooks.meaning = lambda record, replaced: self._followed().meaning(record, replaced)
         self._tags_revision: int | None = None
@@ -131,6 +136,8 @@ class Follower:
         """By reference, the newest publication that was not trusted."""
         self._untrusted: set[ArtifactId] = set()
         """Artifacts that are not here because none of their names is trusted."""
+        self._placeless: set[ArtifactId] = set()
+        """Artifacts that are not here because their place is another NAME's."""
         self._reported: dict[ArtifactId, tuple[str, str]] = {}
         """State and reason, as reported to the fleet, of artifacts that are not downloaded."""
         self._to_place: set[ArtifactId] = set()
@@ -141,6 +148,8 @@ class Follower:
         self._informed_s = driver.now() + INFORMED_WITHIN_S
         self._has_earlier = False
         """Whether the versions that an earlier process put in place have been read."""
+        self._has_owners = False
+        """Whether the saved owners have been compared with the folder."""
         self._is_idle = not patterns
         """True if no name has been followed since the start, so there is nothing to check."""
 
@@ -245,10 +254,14 @@ class Follower:
         if self._activator is not None:
             self._due.set()  # it may have to be activated
             return False
+        names = self._followed()
+        self._owners.installed(publication, names)
+        if publication.name in self._wanted.refused:
+            self._wanted.look_again(publication.name)
+            self._due.set()
         replaced = self._hooks.at(publication.name)
         if replaced is not None and replaced != publication.artifact:
             self._swarms.withdraw_report(replaced)  # the report of its hook or edited files
-        names = self._followed()
         pushed = [record for record in names.alike(publication) if not is_pointer(record.reference)]
         return self._hooks.installed(
             publication.name,
@@ -317,6 +330,9 @@ class Follower:
         if self._is_idle:
             return
         async with self._checking:
+            if not self._has_owners:
+                self._owners.restore(*await in_thread(self._claims))
+                self._has_owners = True
             if not self._has_earlier:
                 earlier = await in_thread(self._earlier)
                 if not self._has_earlier:  # else the trusted keys have changed
@@ -337,7 +353,7 @@ class Follower:
             if self._activator is not None:
                 await self._activator.update(self._followed(), self._wanted, with_links=with_files)
             else:
-                self._hooks.keep_only(self._wanted.by_place.keys())
+                self._hooks.keep_only(self._wanted.by_place.keys() | self._refusals().keys())
             self._update_tags()
             self._hooks.correct_reports()
             self._late.keep_only(self._open)
@@ -345,6 +361,7 @@ class Follower:
             due = [publication for publication in missing if self._is_due(publication, now)]
             if due := self._next_to_begin(due, now):
                 await self._begin(due)
+            await self._owners.save()
 
     def _update_tags(self) -> None:
         names = self._followed()
@@ -365,6 +382,7 @@ class Follower:
             self._report_passed_over()
         if self._driver.now() >= self._informed_s:
             self._report_refused(names)
+            self._report_placeless()
 
     async def _look(self, lost: Collection[ArtifactId], seen_s: float) -> list[Publication]:
         """What is missing at the open places; `lost` artifacts were deleted there at `seen_s`.
@@ -399,13 +417,7 @@ class Follower:
         """What was put in place before a restart, by file name. To be called in a thread."""
         if self._trusting.records is None or self._activator is not None:
             return {}
-        placed = {
-            stored.artifact: display_name(stored.path.name)
-            for stored in self._store.artifacts()
-            if stored.state == "complete"
-            and stored.path is not None
-            and self._places.has(stored.path)
-        }
+        placed = self._file_names()
         earlier: dict[str, InstalledEarlier] = {}
         for floor in self._trusting.records.floors():
             name = placed.get(floor.artifact)
@@ -413,6 +425,28 @@ class Follower:
                 found = InstalledEarlier(floor.version, floor.reference)
                 earlier[name] = max(earlier.get(name, found), found)
         return earlier
+
+    def _claims(self) -> tuple[dict[ArtifactId, str], dict[str, Claim]]:
+        """The arguments of Owners.restore. To be called in a thread."""
+        placed, records = self._file_names(), self._trusting.records
+        accepted: dict[str, Claim] = {}
+        for floor in records.floors() if placed and records is not None else ():
+            if (name := placed.get(floor.artifact)) is not None:
+                found = Claim(floor.version, floor.reference, floor.artifact)
+                accepted[name] = min(accepted.get(name, found), found)
+        return placed, accepted
+
+    def _file_names(self) -> dict[ArtifactId, str]:
+        """The place of each installed artifact with the layout `flat`. To be called in a thread."""
+        if self._activator is not None:
+            return {}
+        return {
+            stored.artifact: stored.name
+            for stored in self._store.artifacts()
+            if (stored.state, stored.kind) == ("complete", "installed")
+            and stored.path is not None
+            and self._places.has(stored.path)
+        }
 
     def _cancel_replaced(self) -> None:
         """Give up the downloads whose name was withdrawn, is no longer trusted, or names something
@@ -591,6 +625,24 @@ class Follower:
                 self._untrusted.add(publication.artifact)
                 self._report(publication, "failed", reason)
 
+    def _refusals(self) -> dict[str, Refusal]:
+        """The versions that may not have their place, by PLACE/NAME. No place has a slash, so the
+        hooks report them apart from what is installed."""
+        return {
+            f"{place}/{name_of(refusal.record.reference)}": refusal
+            for place, refusals in self._wanted.refused.items()
+            for refusal in refusals
+        }
+
+    def _report_placeless(self) -> None:
+        """Report the versions whose place belongs to another NAME, until it is free."""
+        self._placeless.clear()
+        for place, (record, reason) in self._refusals().items():
+            self._placeless.add(record.artifact)
+            self._report(record, "failed", reason)
+            if self._activator is None:  # else it reports the pointer
+                self._hooks.refused(place, parse_name(record.reference), record, reason)
+
     def _is_only_stored(self, artifact: ArtifactId) -> bool:
         """Whether this node has all of an artifact because it was pushed or fetched to its store,
         and not by a followed name. What was in the folder before such a push is still there."""
@@ -605,6 +657,7 @@ class Follower:
         for artifact in sorted(self._to_place):
             if artifact not in self._wanted:
                 self._to_place.remove(artifact)
+                self._reported.pop(artifact, None)
                 if self._is_only_stored(artifact):
                     self._driver.tell(StateChanged(artifact, "seeding"))
 
@@ -623,6 +676,6 @@ class Follower:
 
     def _forget_reported(self, missing: set[ArtifactId]) -> None:
         """Withdraw reports of artifacts that are no longer missing."""
-        for artifact in self._reported.keys() - missing - self._untrusted:
+        for artifact in self._reported.keys() - missing - self._untrusted - self._placeless:
             del self._reported[artifact]
             self._swarms.withdraw_report(artifact)

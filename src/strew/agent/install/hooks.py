@@ -187,6 +187,8 @@ class Hooks:
         """Called with NAME and version when a hook succeeded, or none is set."""
         self.meaning: Callable[[Publication, Publication | None], Meaning] = lambda *_: Meaning("")
         """Finds the tag that a record means, as Tags.meaning."""
+        self.owner_at: Callable[[str], str] = lambda place: ""
+        """Gives the NAME that owns a file name."""
         self._due_changed = asyncio.Event()
         self._started_unix_s = clocks.unix_s()
         self._failures_file = SavedFile(path and path.with_name(FAILURES_FILE), list[Release])
@@ -549,7 +551,10 @@ class Hooks:
         urgent: bool = False,
     ) -> None:
         """Report what is installed at a place, with the next report if it is not `urgent`."""
-        self._report_release(place, _release(installed, state, line), urgent=urgent)
+        release, owner = _release(installed, state, line), self.owner_at(place)
+        if owner not in ("", release.name):
+            release = msgspec.structs.replace(release, owner=owner)
+        self._report_release(place, release, urgent=urgent)
 
     def _report_release(self, place: str, release: Release, *, urgent: bool) -> None:
         if self._releases.get(place) == release:

@@ -3,6 +3,8 @@
 flat      INTO/FILE                     one for each file name, the newest version
 releases  INTO/NAME/releases/TAG/...    all versions side by side; INTO/NAME/current is a link
                                         to the active one (strew.agent.install.activating)
+
+A place belongs to one NAME (strew.discovery.announce.places).
 """
 
 from __future__ import annotations
@@ -16,17 +18,25 @@ from typing import Protocol
 
 from strew.agent.artifacts.running.targets import Followed
 from strew.agent.install.followed_names import FollowedNames
+from strew.agent.install.owners import Owners
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.places import (
+    CURRENT_LINK,
+    RELEASES,
+    nesting_of,
+    newest_by_name,
+    taken_by,
+)
 from strew.errors import NotFoundError
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
 from strew.store.disk import DiskStore
+from strew.store.system.posix import disk_error
 from strew.store.target import hidden
-from strew.store.target.mark import mark_at
+from strew.store.target.mark import Mark, mark_at
 from strew.store.values import StoredArtifact
-
-RELEASES = "releases"
-CURRENT_LINK = "current"
+from strew.tasks import in_thread
 
 DIGEST_CHARS = 8
 """Added to the folder of a version whose tag named another artifact before."""
@@ -44,12 +54,19 @@ class Places(Protocol):
     def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
         """The names of what may be at a place, the one that counts first."""
 
+    async def find_owner(self, place: str, names: FollowedNames) -> None:
+        """Learn from the files at a place whose they are, if that is unknown and matters. Raises
+        DiskError."""
+
+    def refusal(self, record: Publication, names: FollowedNames) -> str:
+        """Why a version may not have its place, which is another NAME's; empty if it may."""
+
     def has(self, path: Path) -> bool:
         """Whether an installed artifact is where it belongs."""
 
     def has_other(self, name: str, artifact: ArtifactId) -> bool:
         """Whether programs find another version than this one under a file name, or under a NAME
-        if versions stay beside each other."""
+        if versions stay beside each other. True if the disk does not tell."""
 
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]
@@ -68,8 +85,9 @@ class Places(Protocol):
 class FlatPlaces:
     """Each version replaces the one before with the same file name, which is its place."""
 
-    def __init__(self, into: Path) -> None:
+    def __init__(self, into: Path, owners: Owners) -> None:
         self._into = into
+        self._owners = owners
 
     def place_of(self, record: Publication) -> str:
         return record.name
@@ -83,14 +101,42 @@ class FlatPlaces:
         first = (record for record in reversed(found) if not is_previous(record.reference))
         return chain(first, reversed(last))
 
+    async def find_owner(self, place: str, names: FollowedNames) -> None:
+        """The mark of the files outlasts the data folder, and with it the saved owners."""
+        if self._owners.holder(place, names) is not None:
+            return
+        records = names.of_file(place)
+        if len(newest_by_name(records)) < 2:
+            return
+        try:
+            mark = await in_thread(self._mark_at, place)
+        except OSError as error:
+            raise disk_error(error, "read", self._into / place) from None
+        if found := [record for record in records if mark and mark.is_of(record.artifact)]:
+            self._owners.installed(found[0], names)
+
+    def refusal(self, record: Publication, names: FollowedNames) -> str:
+        name, holder = name_of(record.reference), self._owners.holder(record.name, names)
+        if holder is not None and holder.name == name:
+            return ""
+        newest = newest_by_name(names.of_file(record.name))
+        owner = holder.name if holder is not None else next(iter(newest), name)
+        own = newest.get(owner, holder)
+        if owner == name or (own is not None and own.artifact == record.artifact):
+            return ""
+        return taken_by(owner, record.name)
+
+    def _mark_at(self, place: str) -> Mark | None:
+        return mark_at(os.path.realpath(self._into / place))
+
     def has(self, path: Path) -> bool:
         return str(path.parent) == os.path.realpath(self._into) and not hidden.is_old(path.name)
 
     def has_other(self, name: str, artifact: ArtifactId) -> bool:
         try:
-            mark = mark_at(os.path.realpath(self._into / name))
+            mark = self._mark_at(name)
         except OSError:
-            return False
+            return True
         return mark is not None and mark.is_of(artifact) is False
 
     def targets(
@@ -128,15 +174,23 @@ class VersionPlaces:
         found = names.of_artifact(place)
         return sorted(found, key=lambda record: is_pointer(record.reference))
 
+    async def find_owner(self, place: str, names: FollowedNames) -> None:
+        """Do nothing, because the path of a version has its NAME."""
+
+    def refusal(self, record: Publication, names: FollowedNames) -> str:
+        return nesting_of(record.reference)
+
     def has(self, path: Path) -> bool:
         return release_folder(path, self._into) is not None
 
     def has_other(self, name: str, artifact: ArtifactId) -> bool:
-        active = Path(os.path.realpath(self._into / name / CURRENT_LINK))
         try:
-            return _has_version(active, artifact) is False
-        except OSError:
+            active = os.path.realpath(self._into / name / CURRENT_LINK, strict=True)
+            return _has_version(Path(active), artifact) is False
+        except (FileNotFoundError, NotADirectoryError):
             return False
+        except OSError:
+            return True
 
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]

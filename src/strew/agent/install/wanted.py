@@ -1,7 +1,8 @@
 """What belongs in the folder of a node that follows names, by place.
 
-It depends on the known names, the patterns and the layout only. After a change of names, only the
-places are looked at that the changed names name, or named before.
+It depends on the known names, the patterns and the layout, and on the owner of a place that several
+NAMEs want. After a change of names, only the places are looked at that the changed names name, or
+named before, and those that are refused to a NAME.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import NamedTuple
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import Places
 from strew.api.server.loop_turns import LoopTurns
+from strew.discovery.announce.patterns import name_of
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
 
@@ -25,15 +27,23 @@ class InstalledEarlier(NamedTuple):
     reference: str
 
 
+class Refusal(NamedTuple):
+    """The version of a NAME that may not have its place."""
+
+    record: Publication
+    reason: str
+
+
 class Wanted:
-    """Keeps track of the version that belongs in each place. `by_place` is valid after each
-    `update`."""
+    """Keeps track of the version that belongs in each place. `by_place` and `refused` are valid
+    after each `update`."""
 
     def __init__(self, places: Places) -> None:
         self._patterns: tuple[str, ...] = ()
         """The patterns of the last `update`."""
         self._places = places
         self.by_place: dict[str, Publication] = {}
+        self.refused: dict[str, list[Refusal]] = {}
         self._by_artifact: dict[str, str] = {}
         """The place of each artifact in `by_place`: there is one for each file name or artifact."""
         self._named: dict[str, str] = {}
@@ -60,6 +70,10 @@ class Wanted:
         self._due |= self._earlier.keys() | earlier.keys()
         self._earlier = dict(earlier)
 
+    def look_again(self, place: str) -> None:
+        """Have the next `update` look at a place, whose owner may have changed."""
+        self._due.add(place)
+
     async def update(self, names: FollowedNames, surplus: Collection[str]) -> set[str]:
         """Take over changed names; `surplus` are artifacts that are not to be kept. Returns the
         places where something else belongs now, or the same by another record."""
@@ -68,6 +82,8 @@ class Wanted:
         if changed is None:
             changed = [*self._named, *names.references()]
         due = self._due
+        if changed:  # an owner may have given up a name that was not known since the start
+            due.update(self.refused)
         for reference in changed:
             record = names.get(reference)
             before = self._named.pop(reference, None)
@@ -90,6 +106,11 @@ class Wanted:
         pace = LoopTurns()
         while due:
             place = due.pop()
+            try:
+                await self._places.find_owner(place, names)
+            except BaseException:
+                due.add(place)
+                raise
             record = self._at(place, names)
             if record != self.by_place.get(place):
                 self._put(place, record)
@@ -100,12 +121,7 @@ class Wanted:
 
     def _at(self, place: str, names: FollowedNames) -> Publication | None:
         """The record that says what belongs in a place."""
-        found = (
-            record
-            for record in self._places.names_at(place, names)
-            if record.artifact not in self._surplus
-        )
-        record = next(found, None)
+        record = self._admitted(place, names)
         earlier = self._earlier.get(place)
         if earlier is not None:
             known = names.get(earlier.reference)
@@ -122,6 +138,18 @@ class Wanted:
                 )
                 return None  # the name of the installed one is not known again yet
         return record
+
+    def _admitted(self, place: str, names: FollowedNames) -> Publication | None:
+        """The first record of a place that is kept and not refused. Notes the refused ones."""
+        by_name: dict[str, Publication] = {}
+        for record in self._places.names_at(place, names):
+            if record.artifact not in self._surplus:
+                by_name.setdefault(name_of(record.reference), record)
+        judged = [Refusal(r, self._places.refusal(r, names)) for r in by_name.values()]
+        self.refused.pop(place, None)
+        if refused := [refusal for refusal in judged if refusal.reason]:
+            self.refused[place] = refused
+        return next((record for record, reason in judged if not reason), None)
 
     def _put(self, place: str, record: Publication | None) -> None:
         before = self.by_place.pop(place, None)

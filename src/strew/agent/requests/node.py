@@ -87,16 +87,13 @@ class NodeRequests:
         current = f"{name_of(reference)}:{CURRENT}"
         may_activate = self._gossip.joined_index().get(current) is not None
         follows_current = follower_of([current])
-        namesakes = self._namesakes(reference)
-        follows_namesake = follower_of(namesakes)
-        distrusting = replacing = 0
+        distrusting = 0
         pace = LoopTurns()
         for node in self._nodes():
             await pace.step()
             if is_follower(node.follows):
                 has_releases = node.deployment is not None and node.deployment.layout == "releases"
                 may_activate |= node.deployment is None or has_releases
-                replacing += not has_releases and follows_namesake(node.follows)
                 if node.machine is not None and node.machine.trusts:
                     distrusting += not any(key in node.machine.trusts for key in keys)
             elif follows_current(node.follows):
@@ -104,8 +101,6 @@ class NodeRequests:
         return CheckReport(
             may_activate=may_activate,
             distrusting=distrusting,
-            namesake=namesakes[-1] if namesakes else "",
-            replacing=replacing,
             is_new=await self._is_new(reference, request),
         )
 
@@ -113,19 +108,6 @@ class NodeRequests:
         if not request.size_bytes or self._gossip.joined_index().present(name_of(reference)):
             return False
         return not await in_thread(self._store.has_alike, request.name, request.size_bytes)
-
-    def _namesakes(self, reference: str) -> list[str]:
-        """The versions of other names with the file name of a published one, but other files."""
-        names = self._gossip.joined_index()
-        own = names.get(reference)
-        if own is None or not own.name:
-            return []
-        prefix = f"{name_of(reference)}:"
-        return [
-            other.reference
-            for other in names.of_file(own.name)
-            if not other.reference.startswith(prefix) and other.artifact != own.artifact
-        ]
 
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
         trust = self._trusting.trust

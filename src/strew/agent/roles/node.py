@@ -13,6 +13,7 @@ from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.install.activating import Activator
 from strew.agent.install.following import Follower
 from strew.agent.install.hooks import Hooks
+from strew.agent.install.owners import Owners
 from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
 from strew.agent.member import MemberProcess, member_certificate, member_core
 from strew.agent.observe.lifetimes import Lifetimes
@@ -83,7 +84,8 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
     driver, store = core.driver, core.store
     # a node without `into` follows nothing, so it has no use for the folder
     into = (core.settings.into or core.settings.data_folder / "files").absolute()
-    places: Places = FlatPlaces(into)
+    owners = Owners(core.settings.data)
+    places: Places = FlatPlaces(into, owners)
     activator = None
     if core.settings.layout == "releases":
         places = VersionPlaces(into, store)
@@ -91,6 +93,7 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
     return Follower(
         core.settings.follow,
         places,
+        owners,
         activator,
         hooks,
         driver,

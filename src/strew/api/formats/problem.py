@@ -9,6 +9,7 @@ import msgspec
 from strew.api.formats.error_codes import error_kind
 from strew.discovery.announce.protocol import decoded
 from strew.errors import (
+    ConfigurationError,
     DeniedError,
     DiskError,
     InputChangedError,
@@ -32,6 +33,7 @@ _STATUS: tuple[tuple[type[StrewError], int], ...] = (
     (UsageError, 400),
     (NotFoundError, 404),
     (InputChangedError, 409),
+    (ConfigurationError, 409),
     (IntegrityError, 422),
     (ProtocolError, 400),
     (UnavailableError, 503),

@@ -8,7 +8,7 @@ dashboard and the metrics are views of these rows. This module does no I/O.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import chain, islice, takewhile
@@ -130,20 +130,11 @@ def _rank_of(row: ReleaseRow) -> int:
 
 
 class NameRecords:
-    """The records of one NAME, which give its row on each machine.
+    """The records of one NAME, which give its row on each machine."""
 
-    `of_file` gives the names of all NAMEs with a file name, the oldest first. Without it, a machine
-    with the layout `flat` stays `pending` if another NAME has taken the place of its file."""
-
-    def __init__(
-        self,
-        name: str,
-        records: Iterable[Publication],
-        of_file: Callable[[str], list[Publication]] = lambda _: [],
-    ) -> None:
+    def __init__(self, name: str, records: Iterable[Publication]) -> None:
         """`records` may include other NAMEs. The withdrawn ones say which tags pointers mean."""
         self.name = name
-        self._of_file = of_file
         self._all = [record for record in records if name_of(record.reference) == name]
         own = (record for record in self._all if not is_withdrawn(record))
         self.records = sorted((r for r in own if r.name), key=rank, reverse=True)
@@ -182,9 +173,9 @@ class NameRecords:
 
     def _wanted(self, machine: _Machine) -> Publication | None:
         patterns = machine.node.follows
-        if machine.deployment.layout != "releases":
+        if machine.deployment.layout != "releases":  # the last name counts, whichever its wave
             if patterns not in self._flat:
-                self._flat[patterns] = self._newest_followed(patterns)
+                self._flat[patterns] = _last_followed(self.records, patterns)
             return self._flat[patterns]
         return self.pointer_for(patterns, machine.position)
 
@@ -194,15 +185,6 @@ class NameRecords:
             self._followed[patterns] = self._followed_pointers(patterns)
         found = (r for r in self._followed[patterns] if applies(r.reference, *position))
         return next(found, None)
-
-    def _newest_followed(self, patterns: tuple[str, ...]) -> Publication | None:
-        """The record that a machine with these patterns installs. With the layout `flat`, the last
-        published name counts, whichever wave it is for."""
-        record = _last_followed(self.records, patterns)
-        if record is None:
-            return None
-        rival = _last_followed(reversed(self._of_file(record.name)), patterns) or record
-        return record if rival.artifact == record.artifact else None
 
     def _followed_pointers(self, patterns: tuple[str, ...]) -> list[Publication]:
         """The pointers that count for a machine with these patterns. They are those that it
@@ -283,7 +265,7 @@ class _Machine:
         self.by_name: dict[str, list[Release]] = {}
         for release in deployment.releases:
             self.by_name.setdefault(release.name, []).append(release)
-        self._by_artifact = {release.artifact: release for release in deployment.releases}
+        self._by_artifact = {r.artifact: r for r in deployment.releases if not r.is_refused}
         is_full = len(deployment.releases) >= RELEASES_MAX
         self.reports_from = median_low(r.version for r in deployment.releases) if is_full else 0
         """The record version from which on the node's report is complete. A node with more NAMEs
@@ -342,7 +324,6 @@ def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords
     """The records of each NAME of which something can be installed."""
     by_name: dict[str, list[Publication]] = {}
     withdrawn: dict[str, list[Publication]] = {}
-    by_file: dict[str, list[Publication]] = {}
     for number, record in enumerate(sorted(names, key=rank)):
         if number % ROWS == 0:
             yield
@@ -350,12 +331,11 @@ def records_by_name(names: Iterable[Publication]) -> Steps[dict[str, NameRecords
             withdrawn.setdefault(name_of(record.reference), []).append(record)
         elif record.name:
             by_name.setdefault(name_of(record.reference), []).append(record)
-            by_file.setdefault(record.name, []).append(record)
     found: dict[str, NameRecords] = {}
     for number, (name, records) in enumerate(by_name.items()):
         if number % ROWS == 0:
             yield
-        found[name] = NameRecords(name, records + withdrawn.get(name, []), by_file.__getitem__)
+        found[name] = NameRecords(name, records + withdrawn.get(name, []))
     return found
 
 

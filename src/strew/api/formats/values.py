@@ -333,11 +333,6 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     Saves asking for the list of all nodes."""
     distrusting: int = 0
     """How many nodes that follow the name are known to trust none of the keys that will sign it."""
-    namesake: str = ""
-    """Once the artifact is published: the latest version of another name that has the same file
-    name."""
-    replacing: int = 0
-    """How many of these nodes follow such a version too, and have one place for both."""
     is_new: bool = False
     """Whether the process has nothing that may be another version of it. It then takes a
     provisional upload."""

@@ -45,6 +45,7 @@ from strew.api.server.loop_turns import LongWorkQueue, encoding, encoding_with, 
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.name_patterns import parse_pattern
+from strew.content.paths import printable
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
@@ -243,7 +244,7 @@ class FleetHandlers:
         if name is None:
             names = [*(await self._long_work.take(records_by_name(index.records()))).values()]
         else:
-            names = [NameRecords(name, index.records(name), index.of_file)]
+            names = [NameRecords(name, index.records(name))]
         asked = (node for node in nodes if peer in (None, node.id))
         rows = await self._long_work.take(_readable_rows(names, asked))
         return await send_json(request, await self._long_work.take(encoding_with(rows, "rows")))
@@ -301,5 +302,5 @@ def _with_stored(
         fields["added_s"] = fields.get("added_s") or here.added_unix_s
         fields |= msgspec.structs.asdict(here)
         is_shown = here.path is not None and limit_of_caller() is None  # it may have another name
-        fields["path"] = str(here.path) if is_shown else None
+        fields["path"] = printable(str(here.path)) if is_shown else None
     return known

@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.formats.values import DRAFT, REPLACES, ArtifactReport, PublishRequest
+from strew.api.handlers.owners import require_place
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, check_readable, reference_of
 from strew.api.server.responses import json_response
@@ -28,6 +29,8 @@ from strew.protocol.releases import CURRENT, is_pointer
 from strew.security.audit import Event
 
 if TYPE_CHECKING:
+    from strew.api.client.client import Clients
+    from strew.api.handlers.fleet import Fleet
     from strew.api.handlers.history import HistoryHandlers
 
 OnChange = Callable[[Publication], None]
@@ -69,9 +72,19 @@ class Publisher(Protocol):
 
 
 class NameHandlers:
-    """Gives and withdraws names, and has `history` note who asked for it."""
+    """Gives and withdraws names, and has `history` note who asked for it. `clients` ask the
+    machines of `fleet` that no tracker hears."""
 
-    def __init__(self, publisher: Publisher, gate: Gate, history: HistoryHandlers) -> None:
+    def __init__(
+        self,
+        publisher: Publisher,
+        gate: Gate,
+        history: HistoryHandlers,
+        fleet: Fleet,
+        clients: Clients | None,
+    ) -> None:
+        self._fleet = fleet
+        self._clients = clients
         self._publisher = publisher
         self._gate = gate
         self._history = history
@@ -111,6 +124,8 @@ class NameHandlers:
             raise UsageError(f"the record names {record.reference}, the request {reference}")
         on_change = partial(self._note, request)
         async with self._replacing(name_of(reference), request.query.get(REPLACES)):
+            if record is None or not is_withdrawn(record):
+                await require_place(self._fleet, self._clients, reference, publish.artifact)
             published = await self._publisher.publish(reference, publish, on_change)
         # Machines may trust only the key of a record that was signed elsewhere, and would refuse
         # what this process adds. That key is shown as the author.

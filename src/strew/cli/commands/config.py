@@ -24,7 +24,7 @@ from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.machine.data_folders import sudo_hint
-from strew.errors import NotFoundError, StrewError, quoted
+from strew.errors import ConfigurationError, NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
 from strew.settings.setting import SHARED_KEY, Setting
@@ -51,6 +51,8 @@ def show(
     """Show the value of every setting of a node, from flags, environment and file."""
     groups = (file, rates, client, join, fleet, follow, store, agent)
     found = configuration("node", *groups)
+    if problem := unreadable_unit(found):
+        raise ConfigurationError(problem, hint="or name a file with --config")
     rows: list[tuple[str, ...]] = [("SETTING", "VALUE", "ORIGIN")]
     settings: dict[str, dict[str, str]] = {}
     for field, setting in SETTINGS.items():
@@ -66,9 +68,7 @@ def show(
         settings |= dict.fromkeys(setting.earlier_keys, settings[setting.key])
     rows = rows if origin else [row[:2] for row in rows]
     out.lines(table(rows, cuts=rows[0][1:]))
-    if problem := unreadable_unit(found):
-        out.warn(problem)
-    elif found.file is None and not any(
+    if found.file is None and not any(
         where.source is not Precedence.DEFAULT for where in found.origins.values()
     ):
         out.note("all defaults; 'strew config explain' lists what can be set, and where")

@@ -37,7 +37,7 @@ from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
-from strew.errors import ConfigurationError, DiskError
+from strew.errors import DiskError
 from strew.mirrors.service import Mirrors
 from strew.security.access.links import link_token
 from strew.settings.settings import Settings
@@ -142,16 +142,9 @@ async def _run(source: SettingsSource, out: Output) -> int:
 
 def _prepare_folder(disk: DiskStore, out: Output, settings: Settings) -> None:
     """Create the folder for installed artifacts. If its disk is not mounted, the node waits for it
-    instead of filling the disk below. Raises DiskError if the folder cannot be created, and
-    ConfigurationError if a reload brings the first pattern to a node that was started without
-    one."""
-    if not settings.follow:
+    instead of filling the disk below. Raises DiskError if the folder cannot be created."""
+    if (into := settings.followed_folder) is None:
         return
-    if (into := settings.into) is None:
-        raise ConfigurationError(
-            "this node was started without 'into', so it cannot follow names",
-            hint="restart it, which applies both settings",
-        )
     if problem := disk.disk_problem(into.absolute()):
         out.warn(f"cannot install into {str(into)!r} yet: {problem}")
         return

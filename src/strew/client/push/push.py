@@ -27,13 +27,7 @@ from strew.client.push.destination import OutagePolicy, PushDestination, check_n
 from strew.client.push.empty_source import EmptySourceCheck
 from strew.client.push.goals import ActivationGoal, ImageGoal, PushGoal, StagingGoal
 from strew.client.push.images import name_for, withdraw_outdated
-from strew.client.push.reporting import (
-    DistrustWarning,
-    GzipNote,
-    ModelNamesakeWarning,
-    NamesakeWarning,
-    OriginTraffic,
-)
+from strew.client.push.reporting import DistrustWarning, GzipNote, OriginTraffic
 from strew.client.push.request import Push, is_id, name_to_publish
 from strew.client.push.sources import ImageSource, deliver_address, deliver_stored, local_source
 from strew.client.push.tracker_steps import Deliver, Pushed, Pushing, PushStep
@@ -111,7 +105,7 @@ async def _push_image(
         source, goal = ImageSource(image, given, to, limit), ImageGoal(to, given, to_count)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(background=False, pack=settings.pack)
-        pushing = Pushing(to, source, priority, (ending.step, NamesakeWarning(to), goal))
+        pushing = Pushing(to, source, priority, (ending.step, goal))
         pushed = await pushing.run()
         record, digest = pushed.name.publication, source.digest
         facts = _facts_of(pushed) | {"image": str(image), "digest": digest}
@@ -162,12 +156,11 @@ async def _open_source(
     """Open the source of a request in `stack`, and choose the warnings that fit it."""
     source = request.source
     if isinstance(source, str) and is_id(source):
-        return partial(deliver_stored, _artifact(source), to.out), [NamesakeWarning(to)]
+        return partial(deliver_stored, _artifact(source), to.out), []
     if isinstance(source, str) and is_address(source):
-        warning = ModelNamesakeWarning if source.lower().startswith("hf://") else NamesakeWarning
-        return partial(deliver_address, source, request, to.signatory, limit, to.out), [warning(to)]
+        return partial(deliver_address, source, request, to.signatory, limit, to.out), []
     deliver = await stack.enter_async_context(local_source(request, settings, to))
-    return deliver, [GzipNote(to), NamesakeWarning(to)]
+    return deliver, [GzipNote(to)]
 
 
 class _ImmediateEnding(msgspec.Struct, frozen=True):

@@ -42,38 +42,6 @@ class DistrustWarning(PushStep):
         )
 
 
-class NamesakeWarning(PushStep):
-    """Warns if machines replace the files of another name, which has the same file name."""
-
-    def __init__(self, destination: PushDestination) -> None:
-        self._to = destination
-
-    async def after_name(
-        self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
-    ) -> None:
-        if checked.replacing:
-            self._warn(checked, "push it under another file name")
-
-    def _warn(self, checked: CheckReport, remedy: str) -> None:
-        to, machines = self._to, checked.replacing
-        where = counted(machines, "machine") if machines else "machines that follow both"
-        to.out.warn(
-            f"{to.name} has the same file name as {checked.namesake}, and replaces it on {where} "
-            f"(to keep both, {remedy})"
-        )
-
-
-class ModelNamesakeWarning(NamesakeWarning):
-    """Warns of an equal file name even if no machine follows both names yet, because many owners
-    on a hub use the same names for their models."""
-
-    async def after_name(
-        self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
-    ) -> None:
-        if checked.replacing or checked.namesake:
-            self._warn(checked, "push with --file-name")
-
-
 class GzipNote(PushStep):
     """Says why an update has travelled whole, if its gzip files are the reason."""
 
