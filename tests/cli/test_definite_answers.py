@@ -182,3 +182,7 @@ def test_a_push_names_the_flags_that_do_nothing_for_its_source(fleet: Members) -
     warning = "not used for this kind of source: --follow-links"
     assert (of_path.code, by_id.code) == (0, 0)
     assert warning in by_id.out + by_id.err and warning not in of_path.out + of_path.err
+    for source in (of_path.final["artifact"], "https://files.test/app"):
+        for flag in ("--times=keep", "--times=2026-01-31", "--keep-owners"):
+            refused = fleet.call("push", source, "flags:3", flag)
+            assert refused.code == 2 and "are for paths" in refused.final["message"]

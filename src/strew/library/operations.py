@@ -13,7 +13,7 @@ from contextlib import (
 )
 from functools import partial
 from pathlib import Path
-from typing import Unpack
+from typing import Literal, Unpack
 
 from strew.client.access import Access
 from strew.client.connection import Found, connected
@@ -170,6 +170,7 @@ def push(
     background: bool = False,
     base: StrPath | None = None,
     digest: str | None = None,
+    size: Literal[0] | None = None,
     hf_cache: bool = False,
     file_name: str | None = None,
     wave: str | int | None = None,
@@ -198,6 +199,8 @@ def push(
         base: The path of the version that the origin has, to upload only a patch against it. The
             default is a copy of the last push of NAME, if that was packed.
         digest: The expected digest of an https:// file, as "sha256:HEX".
+        size: 0 says that the source is meant to be empty. Without it, a source with only folders
+            and empty files does not replace a version that has content.
         hf_cache: Whether to publish an hf:// model in the layout of Hugging Face's cache.
         file_name: The name on the machines for the file or folder at an address.
         wave: The machines that fetch an oci:// image: a label such as "canary", or a share such as
@@ -219,7 +222,7 @@ def push(
             there was no node to wait for.
         NotFoundError: The source does not exist, or the patterns select no file.
         InputChangedError: A file was modified while it was read.
-        IntegrityError: The file does not have the `digest`.
+        IntegrityError: The file does not have the `digest`, or the source is unexpectedly empty.
         ConfigurationError: With `stage`, a machine would install the version at once.
 
     Example:
@@ -241,6 +244,7 @@ def push(
         background=background,
         base=absolute(os.fspath(base)) if base is not None else None,
         digest=digest,
+        size_bytes=size,
         hf_cache=hf_cache,
         file_name=file_name,
         kept=KeptAttributes(

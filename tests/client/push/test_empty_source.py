@@ -1,11 +1,14 @@
 """An empty source replaces a version that has content only if the user says so."""
 
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+import strew
 from tests.cli.test_commands_end_to_end import Fleet
 from tests.end_to_end.access.test_locking import with_key
 from tests.support.processes import Done, call
@@ -62,6 +65,14 @@ def test_a_link_is_content_and_size_0_is_checked(fleet: Fleet) -> None:
     assert push(fleet, "bare", "tree:3").code == 4
     assert push(fleet, "good", "tree:3", "--size=0").code == 4
     assert fleet.run("show", "tree:3").code == 3
+
+
+def test_python_says_so_with_size(fleet: Fleet) -> None:
+    with mock.patch.dict(os.environ, fleet.env, clear=True):
+        strew.push(fleet.folder / "good", "python:1")
+        with pytest.raises(strew.IntegrityError, match="is empty"):
+            strew.push(fleet.folder / "bare", "python:2")
+        assert strew.push(fleet.folder / "bare", "python:2", size=0).size_bytes == 0
 
 
 @pytest.mark.virtual

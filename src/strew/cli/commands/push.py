@@ -102,12 +102,7 @@ class FileFlags(SelectionFlags):
 
     def idle_for(self, source: str) -> list[str]:
         """The given flags that do nothing, as the source is an address or a stored artifact."""
-        given = {
-            "--times": self.times,
-            "--keep-owners": self.keep_owners,
-            "--follow-links": self.follow_links,
-            "--any-name": self.any_name,
-        }
+        given = {"--follow-links": self.follow_links, "--any-name": self.any_name}
         return [] if is_path(source) else list(filter(given.get, given))
 
 

@@ -52,6 +52,9 @@ class Push:
             raise UsageError("--hf-cache is for hf:// addresses")
         if self.kept.selection and (is_stream or is_id(text)):
             raise UsageError("--include and --exclude are for paths and addresses")
+        has_attributes = self.kept.times is not False or self.kept.owners
+        if has_attributes and not self.kept.archive and (is_id(text) or is_address(text)):
+            raise UsageError("--times and --keep-owners are for paths and standard input")
         file_name_in(self.file_name, text)
         if is_image_address(text):
             if self.stage or self.kept != PLAIN or self.size_bytes is not None:
