@@ -9,7 +9,7 @@ import pytest
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
-from strew.node.dialling import NAMED_MAX, Dialler
+from strew.node.dialling import EXPECTED_MAX, NAMED_MAX, Dialler
 from strew.node.participation import Participation
 from strew.node.peers import OpenLink
 from strew.protocol.messages import Dial, NeighbourJoined, Opened, PeerId
@@ -26,6 +26,17 @@ def test_of_a_large_handout_no_more_than_so_many_are_remembered_for_dialling() -
     peers = [Peer(PeerId(f"{n:032x}"), "10.0.0.1", 1 + n) for n in range(NAMED_MAX + 500)]
     assert dialler.named(KEY, None, peers, "tracker", 0.0)
     assert len(dialler.book.known[KEY]) == NAMED_MAX
+
+
+def test_versions_that_were_never_fetched_cost_an_idle_node_nothing() -> None:
+    dialler, peer = Dialler(PeerId("f" * 32), 40), Peer(PeerId("1" * 32), "10.0.0.1", 7301)
+    linked = {peer.id: OpenLink(peer.host, peer.port, True, 0.0)}
+    for key in range(400):
+        dialler.expect(key)
+        assert dialler.named(key, None, [peer], "tracker", 0.0)
+        assert dialler.choose(key, None, linked, 1.0)[0] == []
+    assert not dialler.looking and dialler.next_due_s() is None
+    assert len(dialler.book.known) == EXPECTED_MAX
 
 
 def test_an_origins_handout_can_name_all_that_its_plan_can() -> None:

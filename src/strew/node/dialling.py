@@ -41,6 +41,10 @@ plan; searching ten thousand at each dial would cost more than sending the file.
 EXPECTED_DIALS_MAX = 4
 """Peers dialled for an artifact whose manifest is still on its way."""
 
+EXPECTED_MAX = 256
+"""Swarms whose peers are remembered before this node takes part. It never does in that of a version
+that it does not keep. Lower: a new node with many names has to ask for peers again."""
+
 ORIGIN_JOINS_MAX = 12
 """The machines that an origin joins by itself. Each fetches the manifest over its uplink."""
 
@@ -79,29 +83,33 @@ class Dialler:
         self._me = me
         self._neighbours = neighbours
         self._dialling: set[tuple[str, int]] = set()
-        self._expected = {MESH}
+        self._expected: dict[int, None] = {}
+        """Swarms in which this node may take part soon, the oldest first."""
         self._isolated: set[int] = set()
         """Swarms that lack chunks and have no neighbour."""
 
     def expect(self, key: int) -> None:
-        """Begin to remember the peers of a swarm in which this node will take part soon."""
-        self._expected.add(key)
+        """Begin to remember the peers of a swarm in which this node may take part soon."""
+        self._expected.pop(key, None)
+        self._expected[key] = None
+        if len(self._expected) > EXPECTED_MAX:
+            self.closed(next(iter(self._expected)))
 
     def expects(self, key: int) -> bool:
-        """Whether this node will take part in a swarm soon."""
-        return key in self._expected
+        """Whether this node may take part in a swarm soon."""
+        return key == MESH or key in self._expected
 
     def opened(self, key: int, sources: Sequence[tuple[str, int]], now: float) -> None:
         """Note that this node takes part in a swarm. `sources` are addresses that its user
         named."""
-        self._expected.discard(key)
+        self._expected.pop(key, None)
         self.book.resume(key, now)
         for address in sources:
             self.book.learn(key, address, PeerId(""), "", "user", now, now)
 
     def closed(self, key: int) -> None:
         """Forget a swarm that this node has left, and its peers."""
-        self._expected.discard(key)
+        self._expected.pop(key, None)
         self._isolated.discard(key)
         self.looking.discard(key)
         self.book.forget(key)
@@ -116,7 +124,7 @@ class Dialler:
     ) -> bool:
         """Remember the peers that a source names for a swarm; False if this node does not need
         them."""
-        if part.only_sources if part else key not in self._expected:
+        if part.only_sources if part else not self.expects(key):
             return False
         seeding = part is not None and part.swarm.have.complete
         first_s, second_s = (
@@ -221,13 +229,13 @@ class Dialler:
     def _missing(self, key: int, part: Participation | None, linked: Collection[PeerId]) -> int:
         """The number of neighbours that the swarm is short of."""
         if part is None:
-            known = self.book.known.get(key, {}).values() if key in self._expected else ()
+            known = self.book.known.get(key, {}).values() if self.expects(key) else ()
             linked_count = sum(p.id in linked for p in known)
             if key == MESH:
                 return max(0, min(self._neighbours, len(known)) - linked_count)
             if self.book.known.get(MESH) and len(linked) >= EXPECTED_DIALS_MAX:
                 return 0  # the manifest comes over these links
-            return max(0, EXPECTED_DIALS_MAX - linked_count) if known else 0
+            return max(0, min(EXPECTED_DIALS_MAX, len(known)) - linked_count)
         if part.swarm.have.complete and not part.origin:
             return 0
         return self._neighbours - len(part.swarm.neighbours) + part.swarm.shunned_count

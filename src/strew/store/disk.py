@@ -788,6 +788,12 @@ class DiskStore:
         one is. Empty if there is no problem. Must be called before the folder is created."""
         return self._catalogue.disk_problem(os.path.realpath(folder))
 
+    def disk_problem_below(self, folder: Path) -> str:
+        """The `disk_problem` of the versions below a folder, which is given without links. They are
+        on one disk, so one of them stands for all."""
+        rows = self._catalogue.index.below(str(folder), only_one=True)
+        return self._catalogue.disk_problem(os.path.dirname(rows[0].root)) if rows else ""
+
     def keep_free_bytes(self, folder: Path | str, *, cached: bool = True) -> int:
         """The bytes that stay free on the disk of a folder: those of the setting `keep-free`.
 

@@ -9,7 +9,7 @@ from strew.discovery.gossip.protocol import (
     BUCKETS,
     DATAGRAM_BYTES_MAX,
     EXCHANGE_BYTES_MAX,
-    FOLLOWS_ALL,
+    FOLLOWS_MANY,
     HOLDERS_MAX,
     INCARNATION_MAX,
     RUMOUR_BYTES_MAX,
@@ -267,8 +267,8 @@ def test_wire_bytes_is_close_for_usual_rumours() -> None:
 
 def test_too_many_patterns_become_one_for_all_names() -> None:
     assert encoded_follows(["app:*", "lib:v1"]) == ("app:*", "lib:v1")
-    assert encoded_follows(["a"] * 9) == FOLLOWS_ALL
-    assert encoded_follows(["a" * 65, "b" * 64]) == FOLLOWS_ALL
+    assert encoded_follows(["a"] * 9) == (FOLLOWS_MANY,)
+    assert encoded_follows(["a" * 65, "b" * 64]) == (FOLLOWS_MANY,)
 
 
 def test_a_publication_has_as_many_holders_as_fit() -> None:

@@ -374,3 +374,23 @@ def test_a_push_of_what_the_node_has_installed_ends(tmp_path: Path, flags: tuple
             words = ("--at", receiver.at, "--wait", "--deadline", "60s")
             done = members.call("push", str(file), reference, *words)
             assert done.code == 0 and done.final["nodes_done"] == 1, done.final
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(("ninth", "followers"), [("web:*", 1), ("app:*", 2)])
+def test_a_node_with_more_patterns_than_gossip_carries_counts_only_for_its_names(
+    tmp_path: Path, ninth: str, followers: int
+) -> None:
+    with Members(tmp_path) as fleet:
+        first = fleet.member("first", follow="app:*")
+        tools = (f"--follow=tool{number}:*" for number in range(8))
+        other = fleet.member("other", *tools, by=[first.at], follow=ninth)
+        fleet.all_know()
+        push = ("push", str(make_file(tmp_path / "app", 1000)), "--at", first.at)
+        done = fleet.call(*push, "app:1", "--wait")
+        assert (done.code, done.final["nodes_done"]) == (0, followers), done.out
+        assert fleet.call("status", "app:1", "--at", first.at).final["total"] == followers
+        other.running.stop()
+        until(lambda: first.api.json("nodes?away=1"), "the node to be away")
+        done = fleet.call(*push, "app:2", "--wait", "--fail-if-away")
+        assert done.code == (0 if followers == 1 else 8), done.out

@@ -44,6 +44,8 @@ def test_a_disk_that_is_not_mounted_is_told_and_forgets_nothing(
     (into / "file").rename(tmp_path / "on the disk")
     store = DiskStore(tmp_path / "store")
     assert "is not mounted" in store.disk_problem(into)
+    assert store.disk_problem_below(into) == store.disk_problem(into)
+    assert store.disk_problem_below(tmp_path / "other") == ""
     assert store.gc(limit_bytes=0, dry_run=False) == []
     with pytest.raises(DiskError, match="is not mounted"):
         store.begin(manifest, into / "file")

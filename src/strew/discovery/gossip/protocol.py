@@ -48,13 +48,16 @@ RUMOUR_BYTES_MAX = 768
 together, two signatures and one holder. Larger rumours are only sent in exchanges."""
 
 FOLLOWS_MAX = 8
-"""Maximum number of patterns of a member. A node that follows more says that it follows
-everything."""
+"""Maximum number of patterns of a member. A node that follows more says `FOLLOWS_MANY`."""
 
 FOLLOWS_CHARS_MAX = 128
 """Maximum length of all patterns together. Members are most of the traffic."""
 
 FOLLOWS_ALL: tuple[str, ...] = ("*",)
+
+FOLLOWS_MANY = "***"
+"""Stands for patterns that do not fit. It matches every name, so that the member is offered all
+that it may follow. A process that reports on the member has to ask it for its patterns."""
 
 HOLDERS_MAX = 3
 """Holders sent with a publication: several, so that one is probably alive."""
@@ -392,11 +395,11 @@ def is_unicast(host: str) -> bool:
 
 
 def encoded_follows(patterns: Iterable[str]) -> tuple[str, ...]:
-    """The patterns that a node says it follows: all names, if there are too many patterns. Those
-    of a mirror stay, as no wildcard stands for them."""
+    """The patterns that a node says it follows, or `FOLLOWS_MANY` if there are too many. Those of
+    a mirror stay, as no wildcard stands for them."""
     follows = tuple(patterns)
     if len(follows) > FOLLOWS_MAX or sum(map(len, follows)) > FOLLOWS_CHARS_MAX:
-        return (*FOLLOWS_ALL, *[pattern for pattern in follows if is_mirror_pattern(pattern)][-2:])
+        return (FOLLOWS_MANY, *[pattern for pattern in follows if is_mirror_pattern(pattern)][-2:])
     return follows
 
 

@@ -316,10 +316,13 @@ class Index:
         query = "SELECT 1 FROM artifacts WHERE name=? OR size_bytes=? LIMIT 1"
         return bool(self._run(query, (name, size_bytes)))
 
-    def below(self, folder: str) -> list[IndexRow]:
-        """Artifacts at a path below a folder."""
+    def below(self, folder: str, *, only_one: bool = False) -> list[IndexRow]:
+        """Artifacts at a path below a folder, or `only_one` that is complete."""
         start = os.fsencode(folder.rstrip("/"))
         condition = f"WHERE root>? AND root<? AND +{_NOT_CACHED}"  # +: by the index of roots
+        if only_one:
+            one = f"SELECT number FROM artifacts {condition} AND +state='complete' LIMIT 1"
+            condition = f"WHERE number=({one})"
         return self._rows(condition, start + b"/", start + b"0")  # follows "/"
 
     def unfinished(self) -> list[IndexRow]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
-import msgspec
+from msgspec.structs import replace
 
 from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients, NodeClient
@@ -33,7 +33,7 @@ from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.announce.registry import interval_of_lease
 from strew.discovery.gossip.membership import GONE, MEMBERS_MAX
-from strew.discovery.gossip.protocol import Held, Member, MemberState
+from strew.discovery.gossip.protocol import FOLLOWS_MANY, Held, Member, MemberState
 from strew.errors import NotFoundError, StrewError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
@@ -41,7 +41,7 @@ from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.envelope import subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
-from strew.protocol.prefetches import is_too_old
+from strew.protocol.prefetches import is_mirror_pattern, is_too_old
 from strew.protocol.publication import Publication
 from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, is_pointer
@@ -163,6 +163,8 @@ class FleetView:
         """Which versions members have deleted, as they answered last."""
         self._silent_s: BoundedMap[PeerId, float] = BoundedMap(MEMBERS_MAX)
         """When members last gave no answer."""
+        self._asked: BoundedMap[PeerId, Member] = BoundedMap(MEMBERS_MAX)
+        """Members whose patterns do not fit into gossip, with those that they have answered."""
         self.followers = followers
         self.gossip = gossip
         self.recordings = recordings
@@ -179,8 +181,43 @@ class FleetView:
 
     def members(self) -> list[Member]:
         """The living members by gossip, this process first."""
+        return list(filter(self._is_living, self._all_members()))
+
+    def _all_members(self) -> list[Member]:
         members = self.gossip.members() if self.gossip is not None else []
-        return list(filter(self._is_living, members))
+        return list(map(self._with_patterns, members)) if self._asked else members
+
+    def _with_patterns(self, member: Member) -> Member:
+        """A member with the patterns that it has answered. They may have changed with its
+        incarnation, unless it is gone."""
+        asked = self._asked.get(member.id) if FOLLOWS_MANY in member.follows else None
+        if asked is None or (asked.incarnation != member.incarnation and member.state < GONE):
+            return member
+        return replace(member, follows=asked.follows)
+
+    async def _ask_patterns(self, clients: Clients) -> bool:
+        """Ask the members whose patterns do not fit into gossip; True if any has answered. The
+        others count as followers of every name: no wait may leave out a machine on a guess."""
+        gossip = self.gossip
+        if gossip is None:
+            return False
+
+        async def ask(member: Member) -> None:
+            snapshot = await snapshot_of(Address(member.host, member.port), clients)
+            if snapshot is not None and snapshot.id == member.id:
+                images = filter(is_mirror_pattern, member.follows)
+                self._asked[member.id] = replace(member, follows=(*snapshot.follows, *images))
+
+        unknown = [
+            member
+            for member in self.members()
+            if FOLLOWS_MANY in member.follows
+            and self._state.node(member.id) is None
+            and not gossip.is_hidden(member.id)
+        ]
+        for start in range(0, len(unknown), AT_ONCE):
+            await together(map(ask, unknown[start : start + AT_ONCE]))
+        return any(self._with_patterns(member) is not member for member in unknown)
 
     def is_behind_nat(self, peer: PeerId) -> bool:
         """Whether a node that announces is known by the address of its router."""
@@ -190,7 +227,7 @@ class FleetView:
     def member(self, peer: PeerId) -> Member | None:
         """One of `members`."""
         member = self.gossip.member(peer) if self.gossip is not None else None
-        return member if member is not None and self._is_living(member) else None
+        return self._with_patterns(member) if member and self._is_living(member) else None
 
     def _is_living(self, member: Member) -> bool:
         departure = self._departed.get(member.id)
@@ -204,7 +241,7 @@ class FleetView:
         """Tell the followers which members live, and which have left or died."""
         living: list[Member] = []
         gone: list[Member] = []
-        for member in self.gossip.members() if self.gossip is not None else ():
+        for member in self._all_members():
             (living if self._is_living(member) else gone).append(member)
         self.followers.set_members(living)
         self.followers.set_gone(gone)
@@ -244,7 +281,7 @@ class FleetView:
         site = self.sites.map.site_of(node.id)
         if site == node.site == "":
             return node
-        return msgspec.structs.replace(
+        return replace(
             node,
             site=site,
             round_trips_s=self.sites.round_trips_s(node.id),
@@ -268,6 +305,7 @@ class FleetView:
         self, clients: Clients, *, known: Container[PeerId] = ()
     ) -> list[NodeReport]:
         """As Fleet.deployments. The nodes that are `known` are not asked."""
+        await self._ask_patterns(clients)
         nodes: dict[PeerId, NodeReport] = {}
         pace = LoopTurns()
         for node in self.nodes():
@@ -285,7 +323,7 @@ class FleetView:
         answers += [(node, None) for node in unheard if node.id in hidden]
         for node, _ in answers:
             if node.deployment is not None:
-                self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
+                self._deployments[node.id] = replace(node.deployment, releases=())
             if node is not nodes[node.id]:  # else it has not answered
                 self.followers.set_deployment(node.id, node.deployment)
             if node.machine is not None:
@@ -310,7 +348,7 @@ class FleetView:
             _log.info("the tracker does not list its machines, so each is asked", reason=str(error))
             return {}
         return {
-            node.id: msgspec.structs.replace(node, lease_s=0.0)
+            node.id: replace(node, lease_s=0.0)
             for node in nodes
             if node.machine is not None and not (node.site or node.is_silent or node.id == self.own)
         }
@@ -341,9 +379,7 @@ class FleetView:
     def _with_name(self, node: NodeReport) -> NodeReport:
         if node.machine is not None:
             return node
-        return msgspec.structs.replace(
-            node, machine=MachineFacts(name=self.followers.host_name(node.id))
-        )
+        return replace(node, machine=MachineFacts(name=self.followers.host_name(node.id)))
 
     def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`
@@ -583,7 +619,7 @@ class FleetView:
         index = self.index
         newer = {name.artifact for name in map(index.get, facts.newer) if name is not None}
         has_newer = {held.id for other in newer for held in gossip.holdings(other) if held.whole}
-        for member in gossip.members():
+        for member in self._all_members():
             held, record = holdings.get(member.id), self._state.node(member.id)
             if record is not None:
                 is_silent = is_overdue and record.heard_s < published_s
@@ -611,6 +647,8 @@ class FleetView:
         return member is not None and is_deleted_at(facts, member.follows, deployment)
 
     async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
+        if await self._ask_patterns(clients):
+            return True
         facts, gossip = self.facts(artifact), self.gossip
         if facts is None or not facts.is_image or gossip is None:
             return False

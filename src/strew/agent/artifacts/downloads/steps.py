@@ -296,9 +296,7 @@ def _open_folder(store: DiskStore, folder: Path, place: Followed) -> None:
     """Create the folder of followed names, or of one version, if it is missing."""
     problem = store.disk_problem(folder)
     if place.is_release and not problem:  # the folder is new: ask about those of other versions
-        others = store.artifacts_below(place.folder.parent)
-        beside = {stored.path.parent for stored in others if stored.path is not None}
-        problem = next(filter(None, map(store.disk_problem, beside)), "")
+        problem = store.disk_problem_below(place.folder.parent)
     if problem:
         raise DiskError(problem, hint="mount it; the download then continues")
     try:
