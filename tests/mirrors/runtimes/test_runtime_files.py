@@ -645,6 +645,12 @@ def test_the_command_takes_the_settings_of_the_unit(tmp_path: Path, port: int) -
     assert state(tmp_path).keys() == before.keys()
 
 
+def test_an_installation_for_no_registry_fails(tmp_path: Path, port: int) -> None:
+    write(tmp_path, {"etc/docker/daemon.json": '{"registry-mirrors": ["https://cache.corp"]}'})
+    done = strew(tmp_path, "install", "docker", "--listen", f"127.0.0.1:{port}")
+    assert done.code == ConfigurationError.exit_code and "docker.io is left out" in done.out
+
+
 @pytest.mark.parametrize("name", ["k3s", "rke2"])
 def test_k3s_and_rke2_get_a_warning(tmp_path: Path, port: int, name: str) -> None:
     write(tmp_path, {f"var/lib/rancher/{name}/agent/{CONFIG}": 'disabled_plugins = ["cri"]'})

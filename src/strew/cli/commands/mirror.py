@@ -77,7 +77,12 @@ async def install(
     if watch:
         return await _watch(target, found, out)
     mirror = _mirror_in(found, out.warn)
-    out.result(runtime=target.name, mirror=mirror.url, **target.change(mirror, out, is_once=True))
+    facts = target.change(mirror, out, is_once=True)
+    if not facts["registries"]:
+        raise ConfigurationError(
+            f"{target.name} has the mirror for no registry", hint="the warnings name the reasons"
+        )
+    out.result(runtime=target.name, mirror=mirror.url, **facts)
     return 0
 
 
