@@ -293,17 +293,44 @@ async def test_azure_arc_names_the_key_that_cannot_be_read(store: Store) -> None
         await look_up("az://models/a")
 
 
-async def test_a_certificate_for_azure(store: Store, with_tls: str, tmp_path: Path) -> None:
+async def test_google_gets_a_certificate_as_the_subject(
+    store: Store, with_tls: str, tmp_path: Path
+) -> None:
+    files = Issuer(tmp_path / "workloads").files("job", "127.0.0.1")
+    workload = {"cert_path": str(files.certificate), "key_path": str(files.key)}
+    (tmp_path / "config").write_text(json.dumps({"cert_configs": {"workload": workload}}))
+    source = {"certificate": {"certificate_config_location": str(tmp_path / "config")}}
+    login = {"type": "external_account", "audience": "//pool.test/ci", "credential_source": source}
+    login["subject_token_type"] = "urn:ietf:params:oauth:token-type:mtls"
+    use_google_file(
+        store.url, tmp_path / "login", login | {"token_url": f"https://{with_tls}/token"}
+    )
+    assert await store.shown_for("gs://models/a") == "Bearer issued"
+    [shown] = json.loads(store.forms[0][1]["subject_token"])
+    assert shown in "".join(files.certificate.read_text().split())
+
+
+@pytest.mark.parametrize("sends_chain", [False, True])
+async def test_a_certificate_for_azure(
+    store: Store, with_tls: str, tmp_path: Path, sends_chain: bool
+) -> None:
     (private, key), name = rsa_key(), x509.Name.from_rfc4514_string("CN=own")
     times = datetime(2020, 1, 1, tzinfo=UTC), datetime(2099, 1, 1, tzinfo=UTC)
     building = x509.CertificateBuilder(name, name, private.public_key(), 1, *times)
     certificate = building.sign(private, hashes.SHA256())
     (tmp_path / "own").write_bytes(key + certificate.public_bytes(serialization.Encoding.PEM))
+    found = {
+        f"{kind}_endpoint": f"https://{with_tls}/t/{kind}" for kind in ("token", "authorization")
+    }
+    found["issuer"] = f"https://{with_tls}/t/v2.0"
+    store.answer = lambda one: web.json_response(found) if "openid" in one.path else None
+    os.environ["AZURE_CLIENT_SEND_CERTIFICATE_CHAIN"] = str(sends_chain)
     os.environ.update(AZURE_STORAGE_ENDPOINT=store.url, AZURE_AUTHORITY_HOST=with_tls)
     os.environ.update(AZURE_TENANT_ID="t", AZURE_CLIENT_ID="c")
     os.environ["AZURE_CLIENT_CERTIFICATE_PATH"] = str(tmp_path / "own")
     assert await store.shown_for("az://models/a") == "Bearer issued"
-    claims = store.forms[0][1]["client_assertion"].split(".")[1]
+    header, claims, _ = store.forms[0][1]["client_assertion"].split(".")
+    assert ("x5c" in json.loads(base64.urlsafe_b64decode(f"{header}=="))) == sends_chain
     assert json.loads(base64.urlsafe_b64decode(f"{claims}=="))["sub"] == "c"
     del os.environ["SSL_CERT_FILE"]
     with pytest.raises(ConfigurationError, match=r"certificate of 127\.0\.0\.1 is not trusted"):

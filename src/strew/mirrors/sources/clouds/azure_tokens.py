@@ -12,7 +12,7 @@ from azure.core.pipeline.transport import AsyncioRequestsTransport, RequestsTran
 from azure.identity import aio
 from yarl import URL
 
-from strew.mirrors.sources.clouds.cloud import endpoint_from, first_of
+from strew.mirrors.sources.clouds.cloud import endpoint_from, first_of, is_on
 from strew.mirrors.sources.clouds.credentials import RequestSigner, with_token
 from strew.mirrors.sources.clouds.token_session import asking
 
@@ -23,7 +23,8 @@ _SCOPE = "https://storage.azure.com/.default"
 
 def of_application(tenant: str, client: str, secret: str) -> RequestSigner:
     """The token of a workload identity, whose file Kubernetes renews, or of a service principal.
-    Unlike the library's other classes, the asynchronous ones need only one request."""
+    Unlike the library's other classes, the asynchronous ones need only one request, but they cannot
+    send a chain of certificates."""
     host = os.environ.get("AZURE_AUTHORITY_HOST") or "login.microsoftonline.com"
     server = endpoint_from(host if "://" in host else f"https://{host}", "Entra ID")
     hint = "check AZURE_TENANT_ID, AZURE_CLIENT_ID, and the secret, certificate or federated token"
@@ -40,6 +41,10 @@ def of_application(tenant: str, client: str, secret: str) -> RequestSigner:
         else:
             options["certificate_path"] = os.environ["AZURE_CLIENT_CERTIFICATE_PATH"]
             options["password"] = os.environ.get("AZURE_CLIENT_CERTIFICATE_PASSWORD")
+            if is_on(os.environ.get("AZURE_CLIENT_SEND_CERTIFICATE_CHAIN")):
+                options["transport"] = RequestsTransport(session=session, session_owner=False)
+                options |= {"send_certificate_chain": True, "disable_instance_discovery": True}
+                return with_token(*identity.CertificateCredential(**options).get_token(_SCOPE))
             credential = aio.CertificateCredential(**options)
         return with_token(*asyncio.run(credential.get_token(_SCOPE)))
 
