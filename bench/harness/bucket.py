@@ -14,6 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
+ETAG = f'"{"1" * 32}"'
+"""As long as that of a real store, as a short one costs requests for samples."""
+
 STEP_S = 0.05
 """A connection sends in bursts, as one with this round trip does."""
 
@@ -56,7 +59,7 @@ class Handler(BaseHTTPRequestHandler):
     def _list(self, prefix: str) -> None:
         objects = "".join(
             f"<Contents><Key>{prefix}{file.name}</Key><Size>{file.stat().st_size}</Size>"
-            '<ETag>"1"</ETag><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>'
+            f"<ETag>{ETAG}</ETag><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
             for file in os.scandir(self.server.folder / prefix)
         )
         body = f"<ListBucketResult>{objects}</ListBucketResult>".encode()
@@ -66,7 +69,7 @@ class Handler(BaseHTTPRequestHandler):
     def _send(self, path: Path) -> None:
         size_bytes, rate = path.stat().st_size, self.server.bytes_per_s
         first, end = 0, size_bytes
-        headers = {"ETag": '"1"', "Last-Modified": "Wed, 01 Jan 2020 00:00:00 GMT"}
+        headers = {"ETag": ETAG, "Last-Modified": "Wed, 01 Jan 2020 00:00:00 GMT"}
         if part := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", "")):
             first, end = int(part[1]), min(size_bytes, int(part[2] or size_bytes) + 1)
             headers["Content-Range"] = f"bytes {first}-{end - 1}/{size_bytes}"

@@ -495,6 +495,6 @@ async def test_a_confirmation_brings_the_sources_new_cache_control(site: Site) -
         await node.idle()
         return body
 
-    await read(web.Response(body=b"old", headers={"ETag": '"1"'}), math.inf)
+    await read(web.Response(body=b"old", headers={"ETag": f'"{"1" * 32}"'}), math.inf)
     assert await read(web.Response(status=304, headers={"Cache-Control": "no-cache"}), 0) == b"old"
     assert await read(web.Response(body=b"new", headers={"ETag": '"2"'}), math.inf) == b"new"

@@ -200,7 +200,7 @@ class Source:
         with self._lock:
             hashed, etag = self._etags.get(path, (None, ""))
             if hashed is not content:
-                etag = f'"{hashlib.sha256(content).hexdigest()[:16]}"'
+                etag = f'"{hashlib.sha256(content).hexdigest()[:32]}"'
                 self._etags[path] = bytes(content), etag
         return etag
 

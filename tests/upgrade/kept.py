@@ -6,6 +6,7 @@ writes the source of that commit and the folders of a fleet that ran it as archi
 (see `released.py`). docs/development.md says when that is due.
 """
 
+import hashlib
 import io
 import json
 import lzma
@@ -52,6 +53,7 @@ OUTSIDE = {"/a.bin": random.Random(1).randbytes(20_000)}
 def outside_source() -> Iterator[Source]:
     """Serve the contents from outside. The port is fixed, so tests wait for each other."""
     with turn_at(URL_PORT), Source(OUTSIDE, port=URL_PORT) as source:
+        source.etag = f'"{hashlib.sha256(OUTSIDE["/a.bin"]).hexdigest()[:16]}"'  # as in kept data
         yield source
 
 

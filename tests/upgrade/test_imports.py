@@ -1,4 +1,4 @@
-"""What the second release read from an address is not read again, and its commands still work."""
+"""A model that the second release read is not read again, and its commands still work."""
 
 import random
 from pathlib import Path
@@ -36,7 +36,7 @@ def test_imports_across_an_upgrade(tmp_path: Path, second: tuple[str, ...]) -> N
         serve.running.stop()
         (serve.data / "imports" / ("0a" * 8)).mkdir()
         serve = fleet.tracker("serve", *flags)
-        assert push_both("2") == [(artifact, 0) for artifact, _ in before]
+        assert push_both("2") == [before[0], (before[1][0], 0)]
         assert not (serve.data / "imports").exists()
 
         publish(hub, "2" * 40, FILES | {"more": b"more"}, "org/other")

@@ -95,7 +95,7 @@ def check_reading(fleet: LockedFleet) -> None:
         source.etag = '"long"'
         pushed = fleet.call("push", source.url("/long.bin"), "long:1", "--at", first.at)
         assert pushed.code == 0, pushed.out
-        assert source.sent_bytes < len(content) - 2_000_000
+        assert source.sent_bytes >= len(content), "such an ETag does not vouch for kept bytes"
     assert [path.read_bytes() for path in first.data.glob("held/*/long.bin")] == [content]
 
 

@@ -17,6 +17,7 @@ import pytest
 
 import strew
 from strew.errors import InputChangedError
+from strew.mirrors.sources.reading.source import FIRST_RANGE_BYTES
 from tests.agent.gossiping_fleet import matching
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, publish
 from tests.mirrors.web_server import Source
@@ -161,7 +162,7 @@ def test_push_a_url(origin: Origin, tmp_path: Path) -> None:
     sent_bytes = origin.hub.sent_bytes
     again = origin.call("push", url, "app:2", "--digest", digest)
     assert (again["artifact"], again["new_bytes"]) == (published["artifact"], 0)
-    assert origin.hub.sent_bytes == sent_bytes
+    assert origin.hub.sent_bytes <= sent_bytes + FIRST_RANGE_BYTES
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ from aiohttp.test_utils import RawTestServer
 from multidict import CIMultiDict
 from yarl import URL
 
+from strew.content.digest import ArtifactId
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import (
     DeniedError,
@@ -41,6 +42,7 @@ from strew.mirrors.sources.reading import retries
 from strew.mirrors.sources.reading.checksums import Checksum
 from strew.mirrors.sources.reading.kept import SAMPLED_ONE_IN
 from strew.mirrors.sources.reading.remote import Remote
+from tests.agent import gossiping_fleet
 from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs, put_at
 from tests.mirrors.sources.test_cloud_settings import own_environment
 from tests.mirrors.sources.test_resuming import node_in
@@ -118,6 +120,14 @@ class Bucket(NamedTuple):
     def put(self, files: dict[str, bytes], **more: Any) -> None:
         for path, content in files.items():
             self.store.put(f"{self.prefix}/{path}", content, **more)
+
+    def put_with_checksums(self, files: dict[str, bytes]) -> None:
+        """Azure stores the MD5 of a small upload by itself."""
+        for path, content in files.items():
+            if self.scheme == "az":
+                self.put({path: content})
+            else:
+                put_with_checksum(self, path, content, "crc32")
 
     def address(self, below: str = "") -> str:
         return f"{self.scheme}://data/{self.prefix}{below}"
@@ -411,6 +421,28 @@ async def test_an_object_that_google_would_unpack_arrives_as_it_is_stored(bucket
     assert (await bucket.read("/"))[0] == (await bucket.read("/w"))[0] == {"w": packed}
 
 
+@pytest.mark.parametrize("sign", [{"ETag": 'W/"1"'}, {"x-goog-stored-content-encoding": "gzip"}])
+async def test_an_object_that_the_s3_api_would_unpack_arrives_as_it_is_stored(
+    bucket: Bucket, sign: dict[str, str]
+) -> None:
+    packed = gzip.compress(LARGE)
+
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        assert "accept-encoding" not in request.headers["Authorization"]
+        if not request.path.endswith("/w"):
+            assert request.headers["Accept-Encoding"] == "identity"
+        elif "gzip" not in request.headers["Accept-Encoding"]:
+            return Answer(200, CIMultiDict(sign), LARGE)
+        else:
+            answer.headers["Content-Encoding"] = "gzip"
+        return answer
+
+    bucket.put({"plain": b"1", "w": packed})
+    bucket.relay.change = change
+    assert (await bucket.read("/"))[0] == {"plain": b"1", "w": packed}
+    assert (await bucket.read("/w"))[0] == {"w": packed}
+
+
 async def test_an_object_that_is_replaced_after_the_listing_is_refused(bucket: Bucket) -> None:
     def change(request: web.BaseRequest, answer: Answer) -> Answer:
         if request.query:
@@ -509,32 +541,82 @@ def put_with_checksum(bucket: Bucket, path: str, content: bytes, algorithm: str)
 @pytest.mark.guard("false success")
 @pytest.mark.parametrize("content", [b"small", LARGE], ids=["whole", "ranges"])
 async def test_a_damaged_object_is_refused(bucket: Bucket, content: bytes) -> None:
-    bucket.put({"a": b"1", "w": content})
-    bucket.relay.change = damaging("w", len(content) - 1)
+    def change(request: web.BaseRequest, answer: Answer) -> Answer:
+        if bucket.scheme == "gs" and request.path.endswith("/w"):
+            md5 = base64.b64encode(hashlib.md5(content).digest()).decode()
+            answer.headers["x-goog-hash"] = f"md5={md5}"
+        return damaging("w", len(content) - 1)(request, answer)
+
+    bucket.put_with_checksums({"a": b"1", "w": content})
+    bucket.relay.change = change
     for below in ("/", "/w"):
-        with pytest.raises(IntegrityError, match="'w' is md5:"):
+        with pytest.raises(IntegrityError, match=r"'w' is (md5|crc32):"):
             await bucket.read(below)
 
 
 @pytest.mark.parametrize("algorithm", ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"])
 async def test_the_checksum_of_an_upload_is_compared(bucket: Bucket, algorithm: str) -> None:
-    def change(request: web.BaseRequest, answer: Answer) -> Answer:
-        answer.headers["Server"] = "another"  # whose ETags mean nothing
-        return damaging("w", 300_000)(request, answer)
-
     put_with_checksum(bucket, "w", LARGE, algorithm)
     assert (await bucket.read("/"))[0] == {"w": LARGE}
-    bucket.relay.change = change
+    bucket.relay.change = damaging("w", 300_000)
     with pytest.raises(IntegrityError, match=f"'w' is {algorithm}:"):
         await bucket.read("/")
 
 
-async def test_only_a_large_object_costs_a_request_for_a_cheaper_checksum(bucket: Bucket) -> None:
-    for name, content in (("large", LARGE * 6), ("small", LARGE)):
-        put_with_checksum(bucket, name, content, "crc32c")
+async def test_only_an_object_in_ranges_costs_a_request_for_its_checksum(bucket: Bucket) -> None:
+    bucket.put_with_checksums({"large": LARGE, "small": b"small"})
     _, remote = await bucket.read("/")
-    assert [file.expected.stated.checksum.algorithm for file in remote.files] == ["crc32c", "md5"]
+    assert [file.expected.stated.checksum.algorithm for file in remote.files] == ["crc32"] * 2
     assert [path[-5:] for method, path, _ in bucket.relay.seen if method == "HEAD"] == ["large"]
+
+
+async def test_an_etag_that_looks_like_an_md5_may_be_random(bucket: Bucket) -> None:
+    def change(_request: web.BaseRequest, answer: Answer) -> Answer:
+        if "ETag" in answer.headers:
+            answer.headers["ETag"] = f'"{"5c" * 16}"'
+        md5 = hashlib.md5(LARGE).hexdigest().encode()
+        return replace(answer, body=answer.body.replace(md5, b"5c" * 16))
+
+    bucket.put({"w": LARGE})
+    bucket.relay.change = change
+    assert (await bucket.read("/"))[0] == (await bucket.read("/w"))[0] == {"w": LARGE}
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+async def test_an_object_without_an_etag_is_read_by_each_push(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket.relay.change = lambda _, real: replace(
+        real, body=re.sub(rb"<(ETag|LastModified)>.*?</\1>", b"", real.body)
+    )
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        for content in (b"old", b"new"):
+            bucket.put({"w": content})
+            assert await node.published(bucket.address("/")) == content
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+async def test_an_object_is_not_completed_from_the_store_without_its_checksum(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reading begins in the copy of an earlier push, which turns out to be damaged."""
+    bucket.put_with_checksums({"w": (content := random.Random(2).randbytes(3_000_000))})
+    async with node_in(tmp_path / "data", monkeypatch) as node:
+        assert (await node.push(bucket.address("/"))).stage == "done"
+        [copy] = gossiping_fleet.matching(node.store.folder, "held/*/*/w")
+        copy.chmod(0o644)
+        copy.write_bytes(content[:2_000_000] + bytes(1_000_000))
+        bucket.put({"x": b"x"})
+        bucket.relay.change = damaging("w", len(content) - 1)
+        report = await node.push(bucket.address("/"))
+        assert (report.code, report.artifact) == (IntegrityError.code, None)
+        bucket.relay.change = lambda _, real: real
+        report = await node.push(bucket.address("/"))
+        assert report.artifact is not None, report
+        stored = node.store.read_range(ArtifactId(report.artifact), 0, report.size_bytes)
+        assert hash(stored) == hash(content + b"x")
 
 
 @pytest.mark.slow
@@ -561,7 +643,7 @@ async def test_a_damaged_object_is_neither_published_nor_remembered(
         return damaging("b", 100_001)(request, answer)
 
     files = {name: random.Random(name).randbytes(3_000_000) for name in "abc"}
-    bucket.put(files)
+    bucket.put_with_checksums(files)
     async with AsyncExitStack() as stack:
         node = await stack.enter_async_context(node_in(tmp_path / "data", monkeypatch))
         bucket.relay.change = change
@@ -574,7 +656,7 @@ async def test_a_damaged_object_is_neither_published_nor_remembered(
         if ends_first == "/b":
             assert "answered 500" in report.reason
             report = await node.push(bucket.address("/"))
-        assert (report.code, "'b' is md5:" in report.reason) == (IntegrityError.code, True)
+        assert (report.code, "'b' is crc32:" in report.reason) == (IntegrityError.code, True)
         is_same = await node.published(bucket.address("/")) == b"".join(files.values())
         assert is_same
 
@@ -685,6 +767,14 @@ async def test_a_link_stays_a_link(bucket: Bucket) -> None:
         await bucket.read("/new/")
     put_link(bucket, "out", "..")
     assert "out" not in (await bucket.read("/", Selection.of(None, "out")))[0]
+
+
+@pytest.mark.parametrize("real", ["az"], indirect=True)
+async def test_a_link_that_the_list_hides_does_not_become_a_file(bucket: Bucket) -> None:
+    put_link(bucket, "w", "real")
+    bucket.relay.change = lambda _, real: replace(real, body=real.body.replace(b"is_symlink", b"a"))
+    with pytest.raises(UsageError, match="is a link, but"):
+        await bucket.read("/")
 
 
 @pytest.mark.parametrize("real", ["az"], indirect=True)

@@ -80,6 +80,21 @@ def fail(source: Source) -> None:
     source.limited, source.limiting = 1000, (503, {})
 
 
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(("size_bytes", "changed"), [(5, 2), (400_000, 7), (400_000, 399_990)])
+def test_a_time_and_a_size_do_not_keep_an_old_copy(
+    nodes: list[Process], source: Source, size_bytes: int, changed: int
+) -> None:
+    source.etag = f'"3a4fc880-{size_bytes:x}"'
+    source.headers = {"Last-Modified": "Mon, 01 Jan 2001 00:00:00 GMT"}
+    old = FILE[:size_bytes]
+    for file in (old, old[:changed] + b"!" + old[changed + 1 :], old):
+        source.files["/file"], sent_bytes = file, source.sent_bytes
+        for node in nodes:
+            until(lambda: ask(node, source, Cache_Control="max-age=0").body == file, "the file")  # noqa: B023
+        assert source.sent_bytes - sent_bytes < size_bytes + 200_000
+
+
 # --- Vary -----------------------------------------------------------------------------------------
 
 

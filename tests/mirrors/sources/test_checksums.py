@@ -21,7 +21,7 @@ IN_BASE64 = {name: base64.b64encode(bytes.fromhex(text)).decode() for name, text
 
 AT_AWS = {"Server": "AmazonS3", "ETag": f'"{DIGESTS["md5"]}"'}
 RANGE = {"Content-Range": "bytes 0-1/9"}
-ENCRYPTION = "x-amz-server-side-encryption"
+IN_PARTS = {"ETag": f'"{DIGESTS["md5"]}-2"'}
 OF_GOOGLE = {"x-goog-hash": f"md5={IN_BASE64['md5']}, crc32c={IN_BASE64['crc32c']}"}
 PACKED = {"x-goog-stored-content-encoding": "gzip"}
 OF_S3 = {"x-amz-checksum-crc32": IN_BASE64["crc32"]}
@@ -37,15 +37,11 @@ OF_S3 = {"x-amz-checksum-crc32": IN_BASE64["crc32"]}
         ("s3://b", {"x-amz-checksum-crc32": f"{IN_BASE64['crc32']}-3"}, ""),
         ("s3://b", {"x-amz-checksum-crc32": IN_BASE64["md5"]}, ""),
         ("s3://b", {"x-amz-checksum-crc32": "é"}, ""),
-        ("s3://b", AT_AWS | RANGE, "md5"),
-        ("s3://b", AT_AWS | {ENCRYPTION: "AES256"}, "md5"),
-        ("s3://b", AT_AWS | {ENCRYPTION: "aws:kms"}, ""),
-        ("s3://b", AT_AWS | {"ETag": f'"{DIGESTS["md5"]}-2"'}, ""),
-        ("s3://b--use1-az4--x-s3", AT_AWS, ""),
-        ("s3://b--ol-s3", AT_AWS, ""),
-        ("s3://b", AT_AWS | {"Server": "MinIO"}, "md5"),
-        ("s3://b", AT_AWS | {"Server": "MinIO", ENCRYPTION: "AES256"}, ""),
-        ("s3://b", AT_AWS | {"Server": "another"}, ""),
+        ("s3://b", AT_AWS, ""),
+        ("s3://b", AT_AWS | {"Server": "MinIO"}, ""),
+        ("s3://b", IN_PARTS | OF_S3, ""),
+        ("s3://b", IN_PARTS | OF_S3 | {"x-amz-checksum-type": "FULL_OBJECT"}, "crc32"),
+        ("s3://b", IN_PARTS | {"x-amz-checksum-crc64nvme": IN_BASE64["crc64nvme"]}, "crc64nvme"),
         ("gs://b", OF_GOOGLE | RANGE, "crc32c"),
         ("s3://b", OF_GOOGLE, "crc32c"),
         ("gs://b", OF_GOOGLE | PACKED | {"Content-Encoding": "gzip"}, "crc32c"),
@@ -59,7 +55,7 @@ OF_S3 = {"x-amz-checksum-crc32": IN_BASE64["crc32"]}
 def test_only_a_checksum_of_the_whole_content_counts(
     address: str, headers: dict[str, str], algorithm: str
 ) -> None:
-    found = checksum_in(CIMultiDictProxy(CIMultiDict(headers)), *address.split("://"))
+    found = checksum_in(CIMultiDictProxy(CIMultiDict(headers)), address.partition(":")[0])
     assert found == (Checksum(algorithm, DIGESTS[algorithm]) if algorithm else None)
 
 
@@ -76,9 +72,9 @@ def test_a_checksum_that_comes_with_the_first_answer_is_compared(algorithm: str)
         verifier.update(b"0")
 
 
-def test_a_checksum_that_comes_too_late_is_reported() -> None:
+def test_a_checksum_that_comes_too_late_is_an_error() -> None:
     verifier = Verifier([("a", Expected(9, stated=(stated := Stated())))])
     verifier.update(CONTENT[:4])
     stated.checksum = Checksum("md5", DIGESTS["md5"])
-    verifier.update(CONTENT[4:])
-    assert "'a' came too late to be compared" in stated.warning
+    with pytest.raises(IntegrityError, match="'a' came too late to be compared"):
+        verifier.update(CONTENT[4:])

@@ -320,12 +320,23 @@ async def test_refused_keys_are_read_again_once(
     assert [request.method for request in store.seen] == ["HEAD", "GET", "GET"]
 
 
-async def test_checksums_are_asked_for_unless_the_settings_say_no(store: Store) -> None:
+@pytest.mark.parametrize("no", ["when_required", "WHEN_REQUIRED"])
+async def test_checksums_are_asked_for_unless_the_settings_say_no(store: Store, no: str) -> None:
     os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url)
     await look_up("s3://models/a")
-    os.environ["AWS_RESPONSE_CHECKSUM_VALIDATION"] = "when_required"
+    os.environ["AWS_RESPONSE_CHECKSUM_VALIDATION"] = no
     await look_up("s3://models/a")
     assert [one.headers.get("x-amz-checksum-mode") for one in store.seen] == ["ENABLED", None]
+
+
+@pytest.mark.parametrize("scheme", ["s3", "gs"])
+async def test_a_store_that_lacks_the_api_is_not_waited_for(store: Store, scheme: str) -> None:
+    os.environ.update(KEYS, AWS_ENDPOINT_URL=store.url, STORAGE_EMULATOR_HOST=store.url)
+    store.answer = lambda _: web.Response(status=501)
+    with pytest.raises(StrewError, match="answered 501") as refused:
+        await look_up(f"{scheme}://models/a/")
+    error = refused.value.for_command() if scheme == "s3" else refused.value
+    assert isinstance(error, ConfigurationError) and len(store.seen) == 1
 
 
 async def test_a_directory_bucket_is_read_in_a_session(store: Store) -> None:

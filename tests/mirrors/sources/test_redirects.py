@@ -26,7 +26,7 @@ from tests.mirrors.web_server import Source
 from tests.support.members import Members
 
 ONE, TWO = (random.Random(seed).randbytes(600_000) for seed in (1, 2))
-ETAG = f'"{hashlib.sha256(ONE).hexdigest()[:16]}"'
+ETAG = f'"{hashlib.sha256(ONE).hexdigest()[:32]}"'
 
 
 @pytest.fixture
@@ -66,18 +66,14 @@ def test_push_and_mirror_follow_a_redirect_that_has_moved(server: Source, tmp_pa
         assert artifacts[0] == artifacts[2] != artifacts[1]
 
 
-@pytest.mark.parametrize(
-    "headers", [{"ETag": ETAG}, {"ETag": 'W/"1"'}, {"Last-Modified": LONG_AGO}], ids=str
-)
 async def test_only_another_signature_is_the_same_content(
-    server: Source, upstream: Upstream, headers: dict[str, str]
+    server: Source, upstream: Upstream
 ) -> None:
-    server.headers, urls, marks = headers, Urls(upstream), []
+    urls, marks = Urls(upstream), []
     for target in ("/v1?X-Amz-Signature=1", "/v1?X-Amz-Signature=2", "/v2?X-Amz-Signature=2"):
         server.redirects["/latest"], server.files[target] = target, server.files[target[:3]]
         async with aclosing(await urls.remote(url_from(server.url("/latest")))) as remote:
             assert await joined(remote.read()) == server.files[target]
-            assert not remote.released_mark
             marks.append(remote.mark)
     assert marks[0] == marks[1] != marks[2]
 

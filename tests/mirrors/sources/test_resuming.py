@@ -47,6 +47,7 @@ DATA = content(1, SIZE_BYTES)
 OTHER = content(2, SIZE_BYTES)
 MARK = 1.05
 MODIFIED = "Mon, 01 Jan 2001 00:00:00 GMT"
+OF_NGINX = '"3a4fc880-7a1200"'
 
 
 def refusing(status: int, name: str = "", offset: int = CUT_BYTES) -> Callable[[str, int], int]:
@@ -55,8 +56,9 @@ def refusing(status: int, name: str = "", offset: int = CUT_BYTES) -> Callable[[
 
 
 def fix_validators(source: Source) -> None:
-    """Let the validators stay whatever the bytes are, as nginx does for a reproducible build."""
-    source.etag, source.headers = '"1"', {"Last-Modified": MODIFIED}
+    """Let the validators stay whatever the bytes are, like those of a server that hashes the time
+    and the size of a reproducible build."""
+    source.etag, source.headers = f'"{"1" * 32}"', {"Last-Modified": MODIFIED}
 
 
 def hidden_in(data: Path) -> list[Path]:
@@ -251,6 +253,54 @@ async def test_a_patient_push_notices_other_bytes_after_an_outage(
 
 
 @pytest.mark.slow
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("size_bytes", [10, 2_000_000])
+@pytest.mark.parametrize("etag", [OF_NGINX, 'W/"1"', f'"{"1" * 32}"', ""])
+async def test_a_push_reads_a_url_again_whatever_its_validators_say(
+    node: Node, source: Source, etag: str, size_bytes: int
+) -> None:
+    source.etag, source.has_etag, source.headers = etag, bool(etag), {"Last-Modified": MODIFIED}
+    for middle in (b"1", b"2"):
+        half = DATA[: size_bytes // 2]
+        source.files["/w.bin"] = half + middle + half
+        is_same = await node.published(source.url("/w.bin")) == source.files["/w.bin"]
+        assert is_same
+
+
+@pytest.mark.slow
+@pytest.mark.guard("invariant 12")
+@pytest.mark.parametrize("is_patient", [False, True], ids=["next push", "same push"])
+@pytest.mark.parametrize("is_changed", [False, True])
+async def test_a_time_and_a_size_do_not_join_bytes_across_an_outage(
+    node: Node, source: Source, is_patient: bool, is_changed: bool
+) -> None:
+    new = DATA[:100_000] + b"between samples" + DATA[100_015:] if is_changed else DATA
+
+    def end_outage(report: ImportReport) -> None:
+        if report.stage == "failed" or (report.outage and is_patient):
+            source.files["/w.bin"], source.refusing = new, refusing(0)
+
+    source.etag, source.headers = OF_NGINX, {"Last-Modified": MODIFIED}
+    source.refusing = refusing(500)
+    end_outage(report := await node.push(source.url("/w.bin"), end_outage, is_patient=is_patient))
+    assert (report.stage == "done") == (is_patient and not is_changed)
+    is_same = await node.published(source.url("/w.bin")) == new
+    assert is_same
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+async def test_a_push_does_not_join_the_reading_of_an_older_file(
+    node: Node, source: Source
+) -> None:
+    source.has_ranges, source.pauses = False, {CUT_BYTES: threading.Event()}
+    await node.push(source.url("/w.bin"), lambda report: report.have_bytes and "leave")
+    source.files["/w.bin"] = b"newer"
+    report = await node.push(source.url("/w.bin"), lambda report: report.size_bytes > 5 and "leave")
+    assert (report.stage, report.size_bytes) == ("done", 5)
+
+
+@pytest.mark.slow
 @pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize(
     ("is_mirror", "offset", "modified"),
@@ -289,7 +339,8 @@ async def test_a_file_that_was_replaced_with_the_same_etag_is_read_anew(
     source.files["/w.bin"] = new = new + OTHER[offset:]
     source.headers["Last-Modified"], source.refusing = modified, refusing(0)
     assert await read() == new
-    assert "from its first byte again" in capsys.readouterr().out
+    is_same_version = modified == MODIFIED
+    assert ("from its first byte again" in capsys.readouterr().out) == is_same_version
 
 
 @pytest.mark.slow
@@ -357,7 +408,7 @@ async def test_a_cancelled_push_is_resumed(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "logged"),
-    [("content", ""), ("no ranges", "it has no ranges"), ("ranges refused", "with one request")],
+    [("content", ""), ("no ranges", "it has no ranges"), ("ranges refused", "it has no ranges")],
 )
 async def test_a_file_begins_again_if_it_must(
     node: Node, source: Source, change: str, logged: str, capsys: pytest.CaptureFixture[str]

@@ -11,6 +11,7 @@ from email.utils import formatdate
 from pathlib import Path
 
 import pytest
+from multidict import CIMultiDict
 
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
@@ -147,6 +148,29 @@ async def test_revalidation_reads_nothing(file: Location, server: Server, has_et
     source = file.source()
     assert (await source.describe(earlier)).version != earlier.version
     assert await joined(source.read()) == NEW
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(
+    ("etag", "modified", "is_trusted"),
+    [
+        ('W/"1"', LONG_AGO, False),
+        ('"5e0be100-f4240"', LATER, False),
+        ('"5e0be100-f4240"', LONG_AGO, True),
+        (f'"{"5e" * 16}"', LATER, True),
+        ('"0x8D9953E36AF2607"', LATER, True),
+    ],
+    ids=["weak", "of this second", "settled", "digest", "azure"],
+)
+async def test_only_an_etag_that_names_one_version_confirms_a_copy(
+    file: Location, server: Server, etag: str, modified: str, is_trusted: bool
+) -> None:
+    server.etag = etag
+    earlier = Description.from_answer(
+        SIZE_BYTES, CIMultiDict({"ETag": etag, "Last-Modified": modified, "Date": LATER})
+    )
+    async with aclosing(file.source()) as source:
+        assert ((await source.describe(earlier)).version == earlier.version) == is_trusted
 
 
 async def test_a_redirect_is_followed_again_only_when_it_has_expired(

@@ -9,14 +9,15 @@ import itertools
 import math
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from email.utils import formatdate
+from functools import partial
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
 
-from strew.errors import DeniedError, InputChangedError, UnavailableError
+from strew.errors import DeniedError, InputChangedError, UnavailableError, UsageError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.http.netrc import login_for
 from strew.mirrors.sources.http.signed_urls import valid_for_s
@@ -73,7 +74,9 @@ def balance(server: Source, *copies: tuple[bytes, dict[str, str]]) -> None:
 
 
 async def test_one_strong_etag_with_two_times_is_one_version(server: Source, urls: Urls) -> None:
-    balance(server, *((OLD, {"ETag": '"1"', "Last-Modified": at}) for at in (LONG_AGO, LATER)))
+    balance(
+        server, *((OLD, {"ETag": f'"{"1" * 32}"', "Last-Modified": at}) for at in (LONG_AGO, LATER))
+    )
     content, remote = await read(urls, server.url("/file"))
     assert (content, remote.warnings_of_reading, server.sent_bytes) == (OLD, (), len(OLD))
 
@@ -125,6 +128,25 @@ def test_a_push_says_that_it_has_read_with_one_request(server: Source, tmp_path:
         done = fleet.call("push", server.url("/file"), "a:1", "--at", at)
     warnings = [event["message"] for event in done.events if event["type"] == "warning"]
     assert done.code == 0 and "so it was read with one request" in "".join(warnings)
+
+
+@pytest.mark.guard("invariant 12")
+@pytest.mark.parametrize("size_bytes", [100_000, len(OLD)])
+@pytest.mark.parametrize("headers", [{"ETag": '"5e0be100-186a0"'}, {}], ids=["etag", "time"])
+async def test_ranges_of_two_files_with_one_time_and_size_are_not_joined(
+    server: Source, urls: Urls, headers: dict[str, str], size_bytes: int
+) -> None:
+    headers = headers | {"Last-Modified": LONG_AGO}
+    balance(server, (OLD[:size_bytes], headers), *[(NEW[:size_bytes], headers)] * 99)
+    with pytest.raises(InputChangedError):
+        await read(urls, server.url("/file"))
+
+
+async def test_a_server_that_cannot_answer_is_not_waited_for(server: Source, urls: Urls) -> None:
+    server.refusing = lambda *_: 501
+    with pytest.raises(SourceRefused, match="501") as refused:
+        await read(urls, server.url("/file"))
+    assert (refused.value.is_outage, len(server.requests)) == (False, 1)
 
 
 async def test_a_source_that_refuses_later_ranges(server: Source, urls: Urls) -> None:
@@ -278,8 +300,7 @@ async def test_a_login_form_is_not_the_file(
     ("path", "target", "disposition"),
     [
         ("/report.html", "/new", "inline"),
-        ("/docs/", "/new", "inline"),
-        ("/docs", "/docs/", "inline"),
+        ("/login.html", "/v2/login.html", "inline"),
         ("/report", "/new", "attachment; filename=report.html"),
     ],
 )
@@ -289,6 +310,63 @@ async def test_a_page_that_was_asked_for_may_redirect(
     server.redirects[path], server.files[target] = target, b"<p>"
     server.headers = {"Content-Type": "text/html", "Content-Disposition": disposition}
     assert (await read(urls, server.url(path)))[0] == b"<p>"
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(
+    ("path", "target", "name", "refusal"),
+    [
+        ("/app.tar.gz", "", "", DeniedError),
+        ("/app.tar.gz", "", "app.tgz", DeniedError),
+        ("/download?id=3", "", "", DeniedError),
+        ("/docs/", "", "", UsageError),
+        ("/docs", "/docs/", "", UsageError),
+        ("/docs/", "/start", "", DeniedError),
+        ("/report.html", "/users/sign_in", "", DeniedError),
+        ("/report", "/oauth2/authorize", "report.html", DeniedError),
+        ("/report.html", "", "", None),
+        ("/report.html", "/design-index", "", None),
+        ("/report", "", "report.html", None),
+        ("/docs/", "", "index.html", None),
+    ],
+)
+async def test_a_page_is_read_only_under_the_name_of_one(
+    server: Source,
+    urls: Urls,
+    netrc: Path,
+    path: str,
+    target: str,
+    name: str,
+    refusal: type[Exception] | None,
+) -> None:
+    await asyncio.to_thread(netrc.write_text, "")
+    server.files[target or path] = page = b"<!DOCTYPE html><html><form>Sign in</form></html>"
+    server.headers = {"Content-Type": "text/html"}
+    server.redirects = {path: target} if target else {}
+    with pytest.raises(refusal, match="sent a web page") if refusal else nullcontext():
+        async with aclosing(await urls.remote(url_from(server.url(path)), name=name)) as remote:
+            assert await joined(remote.read()) == page
+
+
+async def test_a_text_without_markup_is_no_page(server: Source, urls: Urls, netrc: Path) -> None:
+    """Flask and PHP call every text HTML."""
+    await asyncio.to_thread(netrc.write_text, "")
+    server.files["/file"], server.headers = b"sort <in >out\n", {"Content-Type": "text/html"}
+    assert (await read(urls, server.url("/file")))[0] == b"sort <in >out\n"
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_a_login_form_does_not_replace_a_version(server: Source, tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        at = ("--at", fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at)
+        push = partial(fleet.call, "push", server.url("/file"), "app:latest", *at)
+        assert push().code == 0
+        server.files["/file"], server.headers = b"<form>", {"Content-Type": "text/html"}
+        assert push().code == DeniedError.exit_code
+        assert fleet.call("get", "app:latest", *at).code == 0
+        assert (tmp_path / "file").read_bytes() == OLD
+        assert push("--file-name", "form.html").code == 0
 
 
 @pytest.mark.guard("false success")
@@ -302,8 +380,7 @@ async def test_the_first_bytes_tell_a_form_from_a_file(
     with pytest.raises(DeniedError, match="login form"):
         await read(urls, server.url(path))
     server.redirects[path] = "/stored"
-    for _ in range(2):  # the second request is conditional
-        assert (await read(urls, server.url(path)))[0] == OLD
+    assert (await read(urls, server.url(path)))[0] == OLD
 
 
 async def test_a_refusal_names_the_host_that_wants_a_login(server: Source, urls: Urls) -> None:

@@ -21,6 +21,7 @@ PART_OF_MAX = 300
 REPLY_BYTES_MAX = 64 << 10
 
 _Key = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
+_Sha256 = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z")]
 _Version = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,64}\Z")]
 _Patterns = Annotated[tuple[str, ...], msgspec.Meta(max_length=PATTERNS_MAX)]
 
@@ -41,18 +42,20 @@ class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     is that of an answer without content, with its `reason`, and with the `reply` itself if programs
     are to get that. `part_of` names the repository or the address for people. `checked_unix_s` is
     when the source last said that this is its content. It is 0 for a content that never changes,
-    and in the records of earlier releases."""
+    and in the records of earlier releases. `ends` has the SHA-256 of the first and of the last
+    bytes (strew.mirrors.engine.originals.END_BYTES), once the content is complete."""
 
     version: _Version
     size_bytes: Annotated[int, msgspec.Meta(ge=0)] | None = None
     headers: Annotated[dict[str, str], msgspec.Meta(max_length=16)] = {}
-    sha256: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
+    sha256: _Sha256 = ""
     complete: bool = False
     status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
     reason: Annotated[str, msgspec.Meta(max_length=300)] = ""
     part_of: Annotated[str, msgspec.Meta(max_length=PART_OF_MAX)] = ""
     checked_unix_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     reply: SourceReply | None = None
+    ends: Annotated[tuple[_Sha256, ...], msgspec.Meta(max_length=2)] = ()
 
 
 ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]

@@ -44,7 +44,7 @@ def take_over(store: DiskStore, data_folder: Path) -> None:
 async def find(host: Host, address: str, remote: Remote, hf_cache: bool) -> ContentHold | None:
     """Hold the complete artifact that an earlier release made of this content. The caller releases
     it. Raises DiskError if the store cannot be read."""
-    if not remote.released_mark:
+    if not (remote.released_mark and remote.is_reusable):
         return None
 
     def has_same_files(_: CacheEntry, stored: StoredArtifact) -> bool | None:

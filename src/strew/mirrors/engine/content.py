@@ -27,7 +27,7 @@ from msgspec import structs
 from strew.api.formats.mirror_values import SourceRecord
 from strew.content.digest import ArtifactId
 from strew.errors import InputChangedError, IntegrityError, NotFoundError, StrewError
-from strew.mirrors.engine.originals import Original, description_of
+from strew.mirrors.engine.originals import END_BYTES, Original, description_of
 from strew.mirrors.host import PIECE_BYTES, ContentHold, Download
 from strew.mirrors.sources.reading.prefetch import Pieces
 from strew.store.cache.spool import Spool
@@ -86,6 +86,7 @@ class Check:
         self._verifier = original.verifier()
         self._record = record
         self._sha256 = hashlib.sha256() if original.is_streamed and not original.digest else None
+        self._first = self._last = b""
         self.offset_bytes = 0
 
     def update(self, data: bytes) -> None:
@@ -93,6 +94,8 @@ class Check:
         self._verifier.update(data)
         if self._sha256 is not None:
             self._sha256.update(data)
+            self._first += data[: END_BYTES - len(self._first)]
+            self._last = (self._last + data[-END_BYTES:])[-END_BYTES:]
         self.offset_bytes += len(data)
         if self.offset_bytes == self._record.size_bytes:
             self.finish()
@@ -106,6 +109,13 @@ class Check:
     def sha256(self) -> str:
         """The digest of the bytes so far; empty if it is not computed."""
         return self._sha256.hexdigest() if self._sha256 is not None else ""
+
+    @property
+    def ends(self) -> tuple[str, ...]:
+        """The digests for `SourceRecord.ends`; none if the source's validator needs no check."""
+        if self._sha256 is None or description_of(self._record).is_resumable:
+            return ()
+        return tuple(hashlib.sha256(end).hexdigest() for end in (self._first, self._last))
 
     def agrees(self, record: SourceRecord) -> bool:
         """After `finish`: whether the content is right; False if the record does not tell yet."""
@@ -315,7 +325,9 @@ class Content:
         record, check = self.record, self._check
         assert record is not None and check is not None
         sha256 = check.sha256 or record.sha256
-        return structs.replace(record, size_bytes=check.offset_bytes, sha256=sha256, complete=True)
+        return structs.replace(
+            record, size_bytes=check.offset_bytes, sha256=sha256, ends=check.ends, complete=True
+        )
 
     def settle(self) -> SourceRecord:
         """Complete the record, as nothing more will be learnt, and return it. Raises IntegrityError

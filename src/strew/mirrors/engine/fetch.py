@@ -192,7 +192,7 @@ class Fetch:
         record, found = state.record, self._intake.found
         if record.checked_unix_s or not state.is_read:
             return state
-        if found is not None and self._intake.has_version(record.version):
+        if found is not None and self._intake.has_version(record):
             own = found.content.record
             fresh_s = min(self._content.original.fresh_s, fresh_for_s(own.headers))
             if 0 <= clocks.unix_s() - own.checked_unix_s < fresh_s:
@@ -244,7 +244,7 @@ class Fetch:
         """Do what can be done by an answer. Returns when the coordinator is to be asked again."""
         intake = self._intake
         if intake.download is None:
-            if intake.has_version(state.record.version):
+            if intake.has_version(state.record):
                 await intake.reuse(state.record)
                 return
             if self._content.original.is_in_record:

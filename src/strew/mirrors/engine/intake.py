@@ -102,15 +102,20 @@ class Intake:
     async def look_up(self) -> None:
         """Find and hold the version that the store has, and find the remnants."""
         original = self.content.original
-        self.found = await self._stored.find(original.key)
+        if not isinstance(original, AtRemote) or original.is_reusable:
+            self.found = await self._stored.find(original.key)
         if self.found is not None:
             self._stack.enter_context(self.found.hold)
         if not original.is_in_record and not (self.found is not None and original.is_fixed):
             self.remnants = set(await in_thread(self.host.store.remnants.find, original.keys(None)))
 
-    def has_version(self, version: str) -> bool:
-        """Whether this is the version that was found in the store."""
-        return self.found is not None and self.found.content.record.version == version
+    def has_version(self, record: SourceRecord) -> bool:
+        """Whether this is the version that was found in the store. A source may have given two
+        files the same validator."""
+        own = self.found.content.record if self.found is not None else None
+        if own is None or own.version != record.version:
+            return False
+        return not (own.sha256 and record.sha256) or own.sha256 == record.sha256
 
     async def reuse(self, checked: SourceRecord | None = None) -> None:
         """Serve the version in the store, and save the time and headers of a later answer in which
@@ -197,7 +202,7 @@ class Intake:
         elif content.have_bytes > SPOOLED_BYTES_MAX and self._is_read_for_once:
             _log.warning(
                 "what was read is deleted, and the next reading begins at the first byte",
-                reason="the source gives no validator or no size",
+                reason="the source gives no size, or no ETag that depends on the content",
             )
 
     @property
@@ -342,7 +347,7 @@ class Intake:
 
     async def _remember(self, final: ArtifactId) -> None:
         original, record = self.content.original, self.content.settle()
-        if isinstance(original, AtRemote) and original.is_unconfirmed:
+        if isinstance(original, AtRemote) and not original.is_reusable:
             return
         await self._stored.remember(CompleteContent(original.key, record, final), original.digest)
 

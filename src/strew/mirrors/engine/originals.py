@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
+import secrets
 from collections.abc import Callable
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import Protocol, Self
 
@@ -12,22 +15,29 @@ from msgspec import structs
 
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
+from strew.errors import InputChangedError
 from strew.mirrors.engine.stored import FILE_NAME
 from strew.mirrors.sources.http import passing
 from strew.mirrors.sources.http.caching import UnsharedError, may_share
+from strew.mirrors.sources.http.upstream import read_body
 from strew.mirrors.sources.http.web import CONTENT_BASE, Location, headers_in
 from strew.mirrors.sources.reading.description import VERSION_CHARS, Description
 from strew.mirrors.sources.reading.kept import Kept, resumed
 from strew.mirrors.sources.reading.prefetch import Pieces
 from strew.mirrors.sources.reading.remote import FILE_MODE, Remote
 from strew.mirrors.sources.reading.retries import LONG, Outages, Patience, SourceRefused
-from strew.mirrors.sources.reading.source import Source, may_refuse_ranges
+from strew.mirrors.sources.reading.source import NoRanges, Source, may_refuse_ranges
 from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.values import SourceKeys
 
 OUTAGE_S = 120.0
 """For this long the reading of a command waits for a source that has gone away, unless the command
 has a deadline. Lower: a restart of the source ends it; higher: a script learns of it later."""
+
+END_BYTES = 16 << 10
+"""If a validator may be made of a time and a size, a mirror also compares this much of each end of
+its copy with the source. Archives have their checksums or their index there. Lower: more changes
+are missed; higher: each check of a file costs more."""
 
 
 class Original(Protocol):
@@ -120,7 +130,7 @@ class AtLocation:
         return Verifier([(self.location.url.name, self.location.expected)])
 
     def keys(self, record: SourceRecord | None) -> SourceKeys:
-        if record is None or not (self.digest or description_of(record).has_validator):
+        if record is None or not (self.digest or description_of(record).is_resumable):
             return SourceKeys(self.key)
         version = f"mirror {self.key} {self.digest or record.version}"
         return SourceKeys(self.key, [(version, record.size_bytes or 0)])
@@ -130,8 +140,8 @@ class AtLocation:
     ) -> SourceRecord:
         await self.aclose()
         source, known = self.location.source(), description_of(earlier) if earlier else None
-        self._described = ("", source)
-        describe = partial(source.describe, known, patience=self.location.patience or patience)
+        self._described, patience = ("", source), self.location.patience or patience
+        describe = partial(source.describe, known, patience=patience)
         try:
             found = await describe(first_bytes=1 if is_begun else None)
         except SourceRefused as refusal:
@@ -141,12 +151,33 @@ class AtLocation:
         self._described = (found.version, source)
         part_of = self.location.part_of
         if earlier is not None and source.confirmation is not None:
-            return _renewed(earlier, source.confirmation) if part_of else earlier
+            if await self._has_ends_of(earlier, patience):
+                return _renewed(earlier, source.confirmation) if part_of else earlier
+            await self.aclose()
+            self._described = (secrets.token_hex(VERSION_CHARS // 2), self.location.source())
+            found = await self._described[1].describe(patience=patience)
+            found = replace(found, version=self._described[0])  # its validator gives the old one
         # Only lists of a hub need their links, and those of others may be signed. These lists are
         # fresh for the usual time, as hubs allow few requests.
         dropped = hdrs.LINK if part_of else hdrs.CACHE_CONTROL
         headers = {name: text for name, text in found.headers.items() if name != dropped}
         return SourceRecord(found.version, found.size_bytes, headers, found.sha256, part_of=part_of)
+
+    async def _has_ends_of(self, record: SourceRecord, patience: Patience) -> bool:
+        """Whether the source has the first and last bytes of a record, as far as it sends them."""
+        size_bytes, source = record.size_bytes or 0, self.location.source(description_of(record))
+        digests = dict(zip((0, max(0, size_bytes - END_BYTES)), record.ends, strict=False))
+        try:
+            for first, digest in digests.items():
+                async with aclosing(source.read_range(first, first + END_BYTES, patience)) as part:
+                    if hashlib.sha256(await read_body(part, END_BYTES)).hexdigest() != digest:
+                        return False
+        except InputChangedError:
+            return False
+        except SourceRefused as refusal:
+            if not (isinstance(refusal, NoRanges) or may_refuse_ranges(refusal)):
+                raise
+        return True
 
     async def read(
         self,
@@ -226,6 +257,7 @@ class AtRemote:
             file.expected.digest or file.expected.size_bytes == 0 for file in remote.files
         )
         self.digest = key if is_covered else ""
+        self.is_reusable = remote.is_reusable
         self.size_bytes = remote.size_bytes
         self.is_folder = remote.root.kind == "dir"
         self._record = SourceRecord(key[:VERSION_CHARS], remote.size_bytes, part_of=part_of)

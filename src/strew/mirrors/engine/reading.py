@@ -140,7 +140,7 @@ class Reading:
             async with self._reporting:
                 await self._leave(None)
             record = known[0]
-        if intake.has_version(record.version):
+        if intake.has_version(record):
             await intake.reuse(record)
             await self._report_final()
         elif offered and offered.record.version == record.version and not is_in_record:

@@ -1,9 +1,9 @@
 """Reads what is at an address into the store of this process: to be published, or for `strew get`.
 
 Each request belongs to a job, and repeating it tells how far that is. Requests for an address that
-is being read share one job, but each push of a model or a bucket looks up what is there now. The
-reading itself is a content (strew.mirrors.engine.contents), which spreads meanwhile, and is not
-read again while it is the same.
+is being read share one job, but each push looks up what is there now. The reading itself is a
+content (strew.mirrors.engine.contents), which spreads meanwhile, and is not read again while it is
+known to be the same.
 
 A source that goes away during the reading is waited for, and for a patient caller also one that is
 away from the start. The caller is told why.
@@ -24,7 +24,6 @@ from msgspec import structs
 from strew.api.formats.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
 from strew.content.digest import ArtifactId
 from strew.content.image import is_image_address
-from strew.content.reference import BUCKET_SCHEMES
 from strew.content.selection import Selection
 from strew.errors import (
     InputChangedError,
@@ -147,9 +146,6 @@ class Imports:
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
         name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
-        # What these addresses stand for may have changed since another job has looked them up.
-        scheme = request.address.partition("://")[0].lower()
-        is_own = bool(reference) and scheme in ("hf", *BUCKET_SCHEMES)
         what = _What(
             request.address,
             request.sha256,
@@ -158,7 +154,7 @@ class Imports:
             Selection.of(request.include, request.exclude),
             reference,
             is_direct,
-            request.job if is_own else "",
+            request.job if reference else "",  # the source may have changed since another job
         )
         caller = self._callers.get(request.job)
         if caller is None or caller.job.what != what:
@@ -233,6 +229,7 @@ class Imports:
             what.address,
             publishes=bool(what.reference),
             sha256=what.sha256,
+            file_name=what.file_name,
             hf_cache=what.hf_cache,
             selection=what.selection,
         )

@@ -8,7 +8,7 @@ from functools import partial
 
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
-from strew.mirrors.engine.stored import look_up
+from strew.mirrors.engine.stored import is_undamaged, look_up
 from strew.mirrors.host import Host
 from strew.mirrors.sources.reading.remote import Remote
 from strew.mirrors.sources.reading.stored_first import StoredFile
@@ -32,6 +32,8 @@ async def find_file(host: Host, keys: Sequence[str], size_bytes: int) -> StoredF
 
 
 def _offset_of(size_bytes: int, entry: CacheEntry, stored: StoredArtifact) -> int | None:
+    if not is_undamaged(stored):
+        return None
     if stored.is_tree:
         return int.from_bytes(entry.record) if len(entry.record) == _OFFSET_BYTES else None
     return 0 if stored.size_bytes == size_bytes else None

@@ -78,6 +78,7 @@ class Sources:
         *,
         publishes: bool,
         sha256: str = "",
+        file_name: str = "",
         hf_cache: bool = False,
         selection: Selection = EVERYTHING,
     ) -> Remote:
@@ -97,7 +98,7 @@ class Sources:
             return await retried(finding, _RATE_LIMITS_ONLY)
         if scheme in BUCKET_SCHEMES:
             return await self._buckets.remote(address, selection)
-        remote = await self._at_server(scheme, address, sha256)
+        remote = await self._at_server(scheme, address, sha256, file_name)
         try:
             part = await in_thread(replace(remote, warnings=()).selected, selection)
             return replace(part, warnings=remote.warnings + part.warnings)
@@ -105,11 +106,11 @@ class Sources:
             await remote.aclose()
             raise
 
-    async def _at_server(self, scheme: str, address: str, sha256: str) -> Remote:
+    async def _at_server(self, scheme: str, address: str, sha256: str, name: str) -> Remote:
         if scheme not in ("http", "https"):
             raise unknown_scheme(scheme)
         try:
             url = url_from(address)
         except ValueError:
             raise UsageError("the address is not a valid URL") from None
-        return await self.urls.remote(url, sha256)
+        return await self.urls.remote(url, sha256, name)

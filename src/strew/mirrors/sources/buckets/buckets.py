@@ -274,7 +274,9 @@ class _Bucket(msgspec.Struct, frozen=True):
             key = f"object {self._mark([found])}"
             endpoint = StoredFirst(endpoint, self.find_stored, (key,), description)
         source = Source(endpoint, self.on_bytes, known=description)
-        return RemoteFile(path, Expected(found.size_bytes, stated=stored.stated), source, key)
+        expected = Expected(found.size_bytes, stated=stored.stated)
+        is_reusable = description.has_validator or not found.size_bytes
+        return RemoteFile(path, expected, source, key, is_reusable=is_reusable)
 
     def _mark(self, objects: Iterable[Listed]) -> str:
         """The mark that identifies this version of the objects. Data folders keep these marks, so

@@ -196,7 +196,7 @@ class ObjectStore:
             is_folder=is_folder,
             version=version if version != "null" else "",
             link=headers.get("x-goog-meta-gcsfuse_symlink_target", "" if is_link else None),
-            checksum=checksum_in(headers, access.scheme, access.bucket),
+            checksum=checksum_in(headers, access.scheme),
         )
 
     async def _page(self, prefix: str, keys: int, token: str) -> tuple[list[Listed], str]:
@@ -246,12 +246,22 @@ class ObjectStore:
         headers: Mapping[str, str],
         query: str = "",
     ) -> aiohttp.ClientResponse:
-        """The answer with the bytes that are stored now. Google caches public objects, and unpacks
-        one that is stored with gzip unless the client accepts that. Other servers pack an answer if
-        it does."""
+        """The answer with the bytes that are stored now. Google caches public objects. Google and
+        R2 unpack an object that is stored with gzip unless the client accepts that. Other servers
+        pack an answer if it does, so the S3 API is asked for gzip only after an unpacked answer."""
         request = partial(self._open, method, f"/{quote(key)}{query}", verb="read", key=key)
         if self.access.asks_for_checksums and hdrs.RANGE not in headers:
             headers = {**headers, "x-amz-checksum-mode": "ENABLED"}
+        if self.access.scheme == "s3":
+            response = await stack.enter_async_context(request(headers))
+            if not _is_unpacked(response):
+                return response
+            await stack.aclose()
+            accepting = {**headers, hdrs.ACCEPT_ENCODING: "gzip"}
+            response = await stack.enter_async_context(request(accepting))
+            if not _has_weak_etag(response):  # or the server has packed it
+                return response
+            await stack.aclose()
         elif self.access.scheme == "gs":
             accepting = {**headers, hdrs.ACCEPT_ENCODING: "gzip", hdrs.CACHE_CONTROL: "no-cache"}
             response = await stack.enter_async_context(request(accepting))
@@ -366,6 +376,8 @@ class ObjectStore:
             return UsageError(message, hint=hint)
         if code == "UserProjectMissing":
             return DeniedError(message, hint="name the project in GOOGLE_CLOUD_QUOTA_PROJECT")
+        if status == 501 and self.access.scheme == "gs":
+            return ConfigurationError(message, hint="that server must offer Google's XML API")
         return _InvalidRequest(status if status >= 400 else 400, message)
 
 
@@ -379,6 +391,19 @@ async def _words_in(response: aiohttp.ClientResponse) -> _Said:
         return _Said(next(iter(codes.values()), ""))
     words = re.sub(r"\?\S+", "", root.findtext("{*}Message", ""))
     return _Said(root.findtext("{*}Code", ""), words, root.findtext("{*}Region", ""))
+
+
+def _is_unpacked(response: aiohttp.ClientResponse) -> bool:
+    """Whether a store may have unpacked an object. Google says so, and R2 weakens the ETag."""
+    if hdrs.CONTENT_ENCODING in response.headers:
+        return False
+    is_packed = response.headers.get("x-goog-stored-content-encoding") == "gzip"
+    lacks_length = response.method == hdrs.METH_HEAD and response.content_length is None
+    return is_packed or lacks_length or _has_weak_etag(response)
+
+
+def _has_weak_etag(response: aiohttp.ClientResponse) -> bool:
+    return response.headers.get(hdrs.ETAG, "").startswith("W/")
 
 
 def _length_in(response: aiohttp.ClientResponse) -> int | None:

@@ -15,9 +15,6 @@ from strew.mirrors.sources.reading.description import Description, Expected
 from strew.mirrors.sources.reading.source import Source, SourceAnswer
 from strew.mirrors.sources.reading.verifier import Verifier
 
-MD5_BYTES_MAX = 2 << 20
-"""Up to this size, hashing an object with MD5 costs less than a request for a cheaper checksum."""
-
 
 class StoredObject:
     """A source.Endpoint. `is_described`: `listed` comes from a HEAD, and so has all facts."""
@@ -56,15 +53,14 @@ class StoredObject:
     async def _learn(self, answered: Listed, *, is_range: bool) -> None:
         """Take the facts from the first answer. S3 names its checksums only for the whole."""
         facts: Listed | None = answered
-        wants_more = answered.checksum is None or answered.size_bytes > MD5_BYTES_MAX
-        if is_range and wants_more and self._store.access.scheme == "s3":
+        if is_range and answered.checksum is None and self._store.access.asks_for_checksums:
             facts = await self._store.head_once(answered.key)
         if facts is not None and await self._is_listed(facts):
-            self._own, self.stated.checksum = facts, facts.checksum
-            if facts.link is not None:
-                self.stated.warning = (
-                    f"{self.name} is a link, but became a file with the path of its target"
+            if facts.link is not None and self._listed.link is None:
+                raise UsageError(
+                    f"{self.name} is a link, but the store's list shows a file", hint="--exclude it"
                 )
+            self._own, self.stated.checksum = facts, facts.checksum
 
     async def _is_listed(self, facts: Listed) -> bool:
         """Whether an answer is about the listed version. Some gateways have other ETags in their

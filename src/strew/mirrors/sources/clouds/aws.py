@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from aiohttp import hdrs
 from botocore import UNSIGNED, exceptions
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
@@ -87,7 +88,7 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
         service=service,
         upstreams=upstreams,
         headers={"x-amz-request-payer": "requester"} if pays else {},
-        asks_for_checksums=validation != "when_required",
+        asks_for_checksums=str(validation).lower() != "when_required",
         authorities=_authorities(session),
         log_in=fixed(ANONYMOUS) if is_unsigned else _Login(session, region, directory),
         credentials_hint=_HINT,
@@ -204,7 +205,9 @@ class _Login:
         signer = S3SigV4Auth(credentials, service, self._region)
 
         def sign(method: str, url: URL, headers: dict[str, str]) -> URL:
-            request = AWSRequest(method, str(url), headers | added)
+            # Google's and Cloudflare's front ends rewrite Accept-Encoding, so it is not signed.
+            signed = {name: text for name, text in headers.items() if name != hdrs.ACCEPT_ENCODING}
+            request = AWSRequest(method, str(url), signed | added)
             signer.add_auth(request)
             headers.update(request.headers.items())
             return url

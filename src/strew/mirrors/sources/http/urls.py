@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import secrets
 from collections.abc import Mapping
 from dataclasses import replace
 from urllib.parse import unquote
@@ -20,8 +21,7 @@ from yarl import URL
 from strew import clocks
 from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
-from strew.errors import DeniedError
-from strew.limits.bounded import BoundedMap
+from strew.errors import DeniedError, UsageError
 from strew.mirrors.sources.http.caching import fresh_for_s
 from strew.mirrors.sources.http.netrc import WithLogins
 from strew.mirrors.sources.http.recent import Recent
@@ -48,6 +48,8 @@ _START_OF_PAGE = re.compile(
     rb"(\xef\xbb\xbf)?(?>\s|<!--.*?-->|<\?xml.*?>)*+<(!doctype html|html|head|body|form)[\s>]",
     re.IGNORECASE | re.DOTALL,
 )
+_MARKUP = re.compile(rb"<(!doctype|/?(html|head|body|form|script|meta|h1|div|pre|p|a))\b", re.I)
+_LOGIN_ADDRESS = re.compile(r"(?<![a-z])(log|sign)[-_]?[io]n|\b(o?auth2?|authorize|sso)\b", re.I)
 _BINARY = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
 _SNIFFED_BYTES = 4096
 
@@ -58,7 +60,6 @@ class Urls:
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
         self._checked: Recent[Description] = Recent(REMEMBERED_MAX)
-        self._published: BoundedMap[str, Description] = BoundedMap(REMEMBERED_MAX)
 
     async def close(self) -> None:
         """End the checks that are under way."""
@@ -83,15 +84,18 @@ class Urls:
             lambda found: min(CHECKED_S, fresh_for_s(found.headers)),
             outlasts_outage=True,
         )
-        if not known.has_validator:
+        if not known.is_resumable:  # its version may be that of another file
             return location
         identity = f"signed {known.version} {unsigned}"
         return replace(location, fixed=True, known=known, identity=identity)
 
-    async def remote(self, url: URL, sha256: str = "") -> Remote:
-        """The file at a URL, which must have this digest if one is given. It is read with the
-        login of this process, so the caller must have the right to publish. Raises StrewError if it
-        cannot be read."""
+    async def remote(self, url: URL, sha256: str = "", name: str = "") -> Remote:
+        """The file at a URL, which must have this digest if one is given. `name` is the one that
+        the user has chosen for it. It is read with the login of this process, so the caller must
+        have the right to publish. Raises StrewError if it cannot be read.
+
+        Only a digest shows that the file is still the one that was read before. Web servers make
+        their ETags of a time and a size, which a reproducible build keeps."""
         address = hashlib.sha256(f"{without_signature(url)} {sha256}".encode()).hexdigest()
         logins = WithLogins(self._upstream, url)
         left_s = valid_for_s(url, clocks.unix_s()) - LAST_RANGE_S
@@ -99,70 +103,81 @@ class Urls:
         location = Location(logins, url, expected=Expected(sha256=sha256))
         source = location.source(one_request=one_request)
         try:
-            earlier = self._published.get(address)
-            found = await _described(source, earlier, logins)
-            if not sha256 and found is not earlier:
-                await _refuse_login_form(url, source, found, logins)
-            self._published[address] = found
+            found = await _described(source, logins)
+            if not sha256:
+                await _refuse_page(url, name, source, found, logins)
             expected = Expected(found.size_bytes, sha256 or found.sha256)
+            is_resumable = bool(sha256) or found.is_resumable
+            mark = f"{address} {found.version if is_resumable else secrets.token_hex(16)}"
+            key = f"url {mark}" if is_resumable else ""
+            is_reusable = bool(expected.sha256)
+            file = RemoteFile(
+                file_name(url, found), expected, source, key, one_request, is_reusable
+            )
             released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
-            is_named = found.has_validator or bool(sha256)
-            key = f"url {address} {found.version}" if is_named else ""
-            file = RemoteFile(file_name(url, found), expected, source, key, one_request)
-            # a weak ETag cannot join parts, but says that the whole is still current
-            version = released + found.resource if found.etag and not is_named else found.version
-            remote = Remote.file(f"{address} {version}", file)
-            # earlier releases did not note where a redirect has led
-            is_known = expected.sha256 or ((is_named or found.etag) and not found.resource)
             login = await logins.login_at(url)
-            warnings = (login.warning,) if login.warning else ()
-            return replace(remote, released_mark=released if is_known else "", warnings=warnings)
+            return replace(
+                Remote.file(mark, file),
+                released_mark=released,
+                warnings=(login.warning,) if login.warning else (),
+            )
         except BaseException:
             await source.aclose()
             raise
 
 
-async def _described(
-    source: Source, earlier: Description | None, logins: WithLogins
-) -> Description:
+async def _described(source: Source, logins: WithLogins) -> Description:
     try:
         try:
-            return await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
+            return await source.describe(first_bytes=FIRST_RANGE_BYTES)
         except SourceRefused as refusal:
             if refusal.status != 403:
                 raise
-        return await source.describe(earlier)  # some servers forbid only ranges
+        return await source.describe()  # some servers forbid only ranges
     except SourceRefused as refusal:
         if refusal.status in (401, 403):
             refusal.hint = (await logins.login_at(logins.last_url)).hint
         raise
 
 
-async def _refuse_login_form(
-    url: URL, source: Source, found: Description, logins: WithLogins
+async def _refuse_page(
+    url: URL, name: str, source: Source, found: Description, logins: WithLogins
 ) -> None:
-    """Raise DeniedError if a redirect or a login has led to a web page, and the URL does not name
-    one. Many servers answer a missing or wrong login with their form and status 200."""
+    """Raise StrewError if the answer is a web page, and neither the URL nor `name` asks for one.
+    Many servers answer a missing or wrong login with their form and status 200, and the URL of a
+    folder with a list of its files."""
     last = logins.last_url
     login = await logins.login_at(last)
     is_download = found.headers.get(hdrs.CONTENT_DISPOSITION, "").lower().startswith("attachment")
-    is_index = not url.query_string and (url.path.endswith("/") or last.path == f"{url.path}/")
-    is_wanted = is_download or is_index or _PATH_OF_PAGE.search(url.path)
-    if (found.resource or login.header) and not is_wanted and await _is_page(source, found):
-        raise DeniedError(
-            f"{last.host} sent a web page instead of the file, probably a login form",
-            hint=f"{login.hint}; if the page is what you want, push it with --digest",
+    is_named = _PATH_OF_PAGE.search(url.path) or _PATH_OF_PAGE.search(name)
+    is_sent_to_login = _LOGIN_ADDRESS.search(last.path) and not _LOGIN_ADDRESS.search(url.path)
+    if is_download or (is_named and not is_sent_to_login):
+        return
+    if not await _is_page(source, found, is_suspect=bool(found.resource or login.header)):
+        return
+    if last.path in (url.path, f"{url.path}/") and last.path.endswith("/") and not url.query_string:
+        raise UsageError(
+            f"{last.host} sent a web page for a folder, and strew reads no folder of a web server",
+            hint="name a file in it; if the page is what you want, give --file-name index.html",
         )
+    wish = "name its own URL" if is_sent_to_login else "give it a --file-name that ends with .html"
+    raise DeniedError(
+        f"{last.host} sent a web page instead of the file, probably a login form",
+        hint=f"{login.hint}; if the page is what you want, {wish}",
+    )
 
 
-async def _is_page(source: Source, found: Description) -> bool:
-    """Whether a content is HTML. Some servers name no type, and some call everything HTML."""
+async def _is_page(source: Source, found: Description, *, is_suspect: bool) -> bool:
+    """Whether a content is HTML. Some servers name no type, and some call everything HTML. So a
+    text needs markup too, unless it `is_suspect` because a redirect or a login has led to it."""
     if not (media_type := found.headers.get(hdrs.CONTENT_TYPE)):
         return bool(_START_OF_PAGE.match(await source.beginning(_SNIFFED_BYTES)))
     if not _HTML.match(media_type):
         return False
-    is_compressed = found.headers.get(hdrs.CONTENT_ENCODING, "identity") != "identity"
-    return is_compressed or not _BINARY.search(await source.beginning(_SNIFFED_BYTES))
+    if found.headers.get(hdrs.CONTENT_ENCODING, "identity") != "identity":
+        return True
+    beginning = await source.beginning(_SNIFFED_BYTES)
+    return not _BINARY.search(beginning) and (is_suspect or bool(_MARKUP.search(beginning)))
 
 
 def file_name(url: URL, description: Description) -> str:

@@ -231,7 +231,7 @@ class _Web:
         self, earlier: Description, end: int | None
     ) -> SourceAnswer | Unchanged:
         headers = _range(0, end)
-        if earlier.etag:
+        if earlier.etag and earlier.validator:
             answer = await self._get(headers | {hdrs.IF_NONE_MATCH: earlier.etag})
             if isinstance(answer, SourceAnswer) or answer.description.resource == earlier.resource:
                 return answer
@@ -240,7 +240,7 @@ class _Web:
             async with AsyncExitStack() as stack:
                 head = await self._response(stack, {}, hdrs.METH_HEAD)
                 found = self._described(head, head.content_length)
-                if head.status in _WHOLE and earlier.is_current(found):
+                if head.status in _WHOLE and earlier.has_same_bytes(found):
                     return Unchanged(found)
         return await self._get(headers)
 

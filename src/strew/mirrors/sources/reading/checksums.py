@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,9 +23,6 @@ _DIGEST_BYTES = {
 """The algorithms, the cheapest first."""
 
 _CRC_MODELS = {"crc64nvme": "CRC64-NVME", "crc32c": "CRC32-ISCSI", "crc32": "CRC32-ISO-HDLC"}
-
-_MD5_ETAGS = {("AmazonS3", ""), ("AmazonS3", "AES256"), ("MinIO", "")}
-"""The servers and kinds of encryption for which the ETag of a single upload is its MD5."""
 
 
 class Hasher(Protocol):
@@ -52,7 +48,6 @@ class Stated:
     """What a store says of an object in its first answer, and not in its lists."""
 
     checksum: Checksum | None = None
-    warning: str = ""
 
 
 class _Crc:
@@ -69,21 +64,16 @@ class _Crc:
         return self._value.to_bytes(self._length_bytes).hex()
 
 
-def checksum_in(headers: CIMultiDictProxy[str], scheme: str, bucket: str) -> Checksum | None:
-    """The cheapest checksum in an answer about an object; None if it has none of the whole."""
+def checksum_in(headers: CIMultiDictProxy[str], scheme: str) -> Checksum | None:
+    """The cheapest checksum in an answer about an object; None if it has none of the whole. An
+    ETag is never one: it may look like an MD5 and be random."""
     named = dict(_named_in(headers, scheme))
     for algorithm, length_bytes in _DIGEST_BYTES.items():
         with suppress(ValueError):  # that of parts ends with their number, as in "-3"
             digest = base64.b64decode(named.get(algorithm, ""), validate=True)
             if len(digest) == length_bytes:
                 return Checksum(algorithm, digest.hex())
-    etag = headers.get("ETag", "").strip('"')
-    encryption = headers.get("x-amz-server-side-encryption", "")
-    is_md5 = (headers.get("Server", ""), encryption) in _MD5_ETAGS and re.fullmatch(
-        "[0-9a-f]{32}", etag
-    )
-    is_special = bucket.endswith(("-s3", "-s3alias"))  # such as a directory bucket
-    return Checksum("md5", etag) if is_md5 and not is_special else None
+    return None
 
 
 def _named_in(headers: CIMultiDictProxy[str], scheme: str) -> Iterator[tuple[str, str]]:
@@ -96,7 +86,10 @@ def _named_in(headers: CIMultiDictProxy[str], scheme: str) -> Iterator[tuple[str
     if scheme == "az":
         of_body = headers.get("Content-MD5", "") if is_whole else ""
         yield "md5", headers.get("x-ms-blob-content-md5", of_body)
-    elif is_whole and headers.get("x-amz-checksum-type") != "COMPOSITE":
-        for algorithm in _DIGEST_BYTES:
+    elif is_whole:
+        # Some stores omit the number of parts in a checksum, but not in the ETag.
+        has_parts = headers.get("ETag", "").strip('"').partition("-")[2].isdecimal()
+        kind = headers.get("x-amz-checksum-type", "COMPOSITE" if has_parts else "FULL_OBJECT")
+        for algorithm in _DIGEST_BYTES if kind == "FULL_OBJECT" else ("crc64nvme",):
             if text := headers.get(f"x-amz-checksum-{algorithm}"):
                 yield algorithm, text

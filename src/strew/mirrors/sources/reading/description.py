@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import re
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -20,6 +21,10 @@ SETTLED_S = 2.0
 file could have been written again within the same second (RFC 9110, section 8.8.2.2)."""
 
 VERSION_CHARS = 32
+
+_UNIQUE_ETAG = re.compile(r"[0-9a-f]{32}|\b0x[0-9a-f]{15}", re.IGNORECASE)
+"""Matches the ETags of object stores and repositories: a digest, or Azure's number of a write. The
+shorter ones of nginx, Apache and others are made of a time and a size."""
 
 RESOURCE = "Strew-Resource"
 """The header of a Description that says where redirects have led; see signed_urls.resource_at. As a
@@ -101,14 +106,22 @@ class Description:
     def validator(self) -> str:
         """The ETag or else the time of modification, if it changes with every byte of the content;
         empty otherwise (a strong validator, RFC 9110, section 8.8.1)."""
-        if self.etag:
-            return "" if self.etag.startswith("W/") else self.etag
-        return self.modified if self._is_settled else ""
+        if not self.etag:
+            return self.modified if self._is_settled else ""
+        # nginx gives two writes within one second the same ETag
+        is_too_new = self.is_modified_since(self) and not _UNIQUE_ETAG.search(self.etag)
+        return "" if is_too_new or self.etag.startswith("W/") else self.etag
 
     @property
     def has_validator(self) -> bool:
         """Whether parts of several answers can be told to be of this version."""
         return bool(self.validator or self.sha256)
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether bytes from before a pause may be joined with later ones. Meanwhile the file may
+        have been replaced by one of the same time and size."""
+        return bool(self.sha256 or _UNIQUE_ETAG.search(self.validator))
 
     def is_named_by(self, validator: str) -> bool:
         """Whether a client that has this validator has bytes of this version (If-Range)."""
@@ -130,24 +143,15 @@ class Description:
 
     def has_same_bytes(self, other: Description) -> bool:
         """Whether the other answer is certain to be about this version."""
-        is_named = self._shares(other, self.validator, other.validator) or bool(
-            self.sha256 and self.sha256 == other.sha256
-        )
+        is_same_resource = self.resource == other.resource
+        is_named = bool(self.validator and self.validator == other.validator and is_same_resource)
+        is_named |= bool(self.sha256 and self.sha256 == other.sha256)
         return is_named and not self.contradicts(other)
-
-    def is_current(self, newer: Description) -> bool:
-        """Whether this version may still be used whole. For that a weak ETag is enough."""
-        is_tagged = self._shares(newer, self.etag, newer.etag) and not self.contradicts(newer)
-        return is_tagged or self.has_same_bytes(newer)
 
     def is_modified_since(self, earlier: Description) -> bool:
         """Whether the content was written at about the time of the earlier answer, or later."""
         modified_s, answered_s = unix_s(self.modified), unix_s(earlier.headers.get(hdrs.DATE, ""))
         return modified_s is not None and (answered_s or math.inf) - modified_s < SETTLED_S
-
-    def _shares(self, other: Description, own: str, others: str) -> bool:
-        """Whether both answers give one validator to one resource."""
-        return bool(own) and own == others and self.resource == other.resource
 
     @property
     def _is_settled(self) -> bool:

@@ -1,8 +1,8 @@
 """Joins what an earlier reading has left of a file with the rest from its source.
 
-A validator is weak evidence after a pause: nginx makes its ETag from the size and the time of a
-file, which a reproducible build keeps. So unless a digest covers the file, samples of the kept
-bytes are compared with the source first."""
+Only a file with a digest, or with an ETag that looks like one, is resumed (see
+`Description.is_resumable`). Some servers hash only its time and size. So unless a digest covers
+the file, samples of the kept bytes are compared with the source first."""
 
 from __future__ import annotations
 

@@ -6,7 +6,6 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
 from typing import NamedTuple, Protocol, Self
 
 from strew.content.listing import Entry, order_of
@@ -24,9 +23,6 @@ from strew.mirrors.sources.reading.verifier import Verifier
 
 FILES_MAX = 500_000
 """The most files in a folder. Each takes about 1 kB of memory until all are read."""
-
-WARNINGS_MAX = 10
-"""The most warnings of one reading. Each file of a folder may have one."""
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 
@@ -61,13 +57,15 @@ class Readable(Protocol):
 class RemoteFile(NamedTuple):
     """A file with its path in the folder; a single file has its name instead. If it has a `key`,
     that names this version of it, and what was read of it can be found there (see `stored_first`).
-    `one_request` is that of its source."""
+    `one_request` is that of its source. Unless it `is_reusable`, its source could change it without
+    a sign, so a complete copy is never used again."""
 
     path: str
     expected: Expected
     source: Readable
     key: str = ""
     one_request: OneRequest | None = None
+    is_reusable: bool = True
 
 
 class Inline(NamedTuple):
@@ -174,9 +172,13 @@ class Remote:
 
     @property
     def warnings_of_reading(self) -> tuple[str, ...]:
-        """Why `read` has gone on with one request, if it has, and what stores have said."""
-        stated = (file.expected.stated.warning for file in self.files if file.expected.stated)
-        return tuple(islice(filter(None, (self._one_request.reason, *stated)), WARNINGS_MAX))
+        """Why `read` has gone on with one request, if it has."""
+        return tuple(filter(None, (self._one_request.reason,)))
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether a stored content with this mark may be used in place of a reading."""
+        return all(file.is_reusable for file in self.files)
 
     @property
     def is_unconfirmed(self) -> bool:

@@ -19,9 +19,9 @@ from strew.mirrors.sources.reading.description import unix_s
 
 BACKOFF = Backoff(first_s=0.5, max_s=8.0)
 
-BUSY = frozenset((408, 425, 429, *range(500, 600)))
+BUSY = frozenset((408, 425, 429, *range(500, 600))) - {501, 505}
 """Statuses after which the same request may succeed. Proxies and content delivery networks have
-their own for a dead origin, such as 521."""
+their own for a dead origin, such as 521. 501 and 505 say what a server cannot do at all."""
 
 GONE = frozenset((404, 410))
 
@@ -138,7 +138,7 @@ class SourceRefused(UnavailableError):
                 or "use a signed URL; for a hub, set HF_TOKEN for that process, "
                 "with no HF_ENDPOINT of another hub",
             )
-        return UnavailableError(self.message, hint="try again later")
+        return UnavailableError(self.message, hint="try again later" if self.is_outage else "")
 
 
 def is_outage(error: BaseException) -> bool:

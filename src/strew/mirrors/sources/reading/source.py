@@ -7,8 +7,10 @@ compared with the first one instead. Bytes of two answers are joined only if
 - a digest of the whole is known, which the caller compares (see `verifier`), or
 - the later answer begins at the first byte, and repeats all that was given before.
 
-Bytes from before an outage, or from an earlier reading, are also compared with the source in
-samples unless a digest is known: see `kept`.
+A validator may be made of a time and a size, which another file can have too. Unless a digest is
+known, joined bytes are therefore compared with the source as well: in samples at the end (see
+`kept`), and all of them after an outage. Only a validator that `is_resumable` spares that, but for
+samples after an outage.
 
 A reading in ranges goes on with one request where ranges cannot work: see `OneRequest`.
 """
@@ -42,6 +44,7 @@ from strew.mirrors.sources.reading.retries import (
     BACKOFF,
     LONG,
     ONCE,
+    Outages,
     Patience,
     Retries,
     SourceRefused,
@@ -111,10 +114,6 @@ class NoRanges(SourceRefused):
 
     def __init__(self, name: str) -> None:
         super().__init__(501, f"{name} does not send parts of this content")
-
-    @property
-    def is_outage(self) -> bool:
-        return False
 
 
 def _is_forbidden(error: UnavailableError) -> bool:
@@ -215,10 +214,12 @@ class Source:
         """True if an answer did not say which version it has."""
         self._refuses_ranges = False
         self._rank = 0
+        self._answers = 0
+        """The number of answers from which bytes were taken."""
         self._has_other_time = False
         """True if an answer had another Last-Modified than the description."""
         self._samples: list[tuple[int, bytes]] = []
-        """Bytes that were passed on, with their offsets, to be compared after an outage."""
+        """Bytes that were passed on, with their offsets, to be compared at the end."""
 
     async def aclose(self) -> None:
         """Close the answer that was not read."""
@@ -243,7 +244,7 @@ class Source:
         await self.aclose()
         answer = await retried(request, patience)
         self._unread = answer if isinstance(answer, SourceAnswer) else None
-        if earlier is not None and (not self._unread or earlier.is_current(answer.description)):
+        if earlier is not None and (not self._unread or earlier.has_same_bytes(answer.description)):
             self.confirmation = answer.description
             self._known, self.size_bytes = earlier, earlier.size_bytes
             return earlier
@@ -289,16 +290,18 @@ class Source:
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
         once in `scheduler`, where it has this `rank`. `before` gives the bytes up to `offset`, for
-        a source without a validator. If the reading has waited for an outage, the last bytes come
-        only after samples of the others were found unchanged."""
+        a source without a validator. If samples are compared, the last bytes come only after
+        that."""
         scheduler, self._rank = scheduler or RequestScheduler(), rank
-        outages, size_bytes = patience.outages, self.size_bytes
+        outages, size_bytes = patience.outages or Outages(0.0), self.size_bytes
         async with aclosing(self._read(offset, range_bytes, scheduler, before, patience)) as pieces:
-            if outages is None or not size_bytes or self._expected.digest:
+            if not size_bytes or self._expected.digest:
                 async for piece in pieces:
                     yield piece
                 return
             ended, positions, last = outages.ended, sample_ranges(size_bytes), b""
+            if positions[-1][0]:  # the beginning was read first, so a change is likeliest there
+                positions.append((0, positions[0][1] - positions[0][0]))
             async for piece in pieces:
                 first, offset = offset, offset + len(piece)
                 while positions and positions[-1][0] < offset:
@@ -310,12 +313,13 @@ class Source:
                 else:
                     last += piece
         samples, self._samples = self._samples, []
-        if outages.ended > ended and not self._must_compare:  # else all bytes were compared
+        is_doubtful = outages.ended > ended or (self._answers > 1 and not self._is_resumable)
+        if is_doubtful and not self._must_compare:  # else all bytes were compared
             if (doubt := await self._doubt(samples, scheduler, patience)) is Doubt.BYTES:
                 raise self._changed()
             if doubt is not None:
                 name = self._endpoint.name
-                _log.warning("cannot compare samples of a file after an outage", source=name)
+                _log.warning("cannot compare samples of a file with its source", source=name)
         if last:
             yield last
 
@@ -439,8 +443,9 @@ class Source:
 
     def _note_one_request(self, reason: str) -> None:
         assert self._one_request is not None
-        self._one_request.reason = f"{reason}, so it was read with one request"
-        _log.warning("a file is read with one request", reason=reason)
+        if not self._one_request.reason:
+            self._one_request.reason = f"{reason}, so it was read with one request"
+            _log.warning("a file is read with one request", reason=reason)
 
     async def _has_ranges(
         self, offset: int, scheduler: RequestScheduler, patience: Patience
@@ -506,6 +511,16 @@ class Source:
                         self._refuses_ranges = True
                         continue
                     await retries.wait(error)
+                    if offset and patience.outages is not None and patience.outages.reason:
+                        self._on_outage()
+
+    def _on_outage(self) -> None:
+        """Have all bytes of a URL compared, unless its validator outlasts a pause."""
+        if self._one_request is not None and not self._is_resumable:
+            self._must_compare = True
+            self._note_one_request(
+                f"{self._endpoint.name} was away, and may have replaced the file"
+            )
 
     def _has_ended(self, offset: int, end: int | None) -> bool:
         return any(limit is not None and offset >= limit for limit in (end, self.size_bytes))
@@ -557,6 +572,7 @@ class Source:
         self, answer: SourceAnswer, offset: int, end: int | None, given: _Given | None
     ) -> Pieces:
         """What an answer has of these bytes."""
+        self._answers += 1
         position = answer.span[0] if answer.span else 0
         compared = given if self._must_compare and offset else None
         if compared is not None:
@@ -614,6 +630,10 @@ class Source:
         return bool(self._expected.digest) or (
             self._known is not None and self._known.has_validator
         )
+
+    @property
+    def _is_resumable(self) -> bool:
+        return bool(self._expected.digest) or (self._known is not None and self._known.is_resumable)
 
     def _check(self, found: Description) -> bool:
         """Whether an answer is certain to be of this version. Raises InputChangedError if it is

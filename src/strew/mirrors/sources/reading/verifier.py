@@ -78,7 +78,9 @@ class Verifier:
         assert self._file is not None
         name, stated = self._file[0][:200], self._file[1].stated
         if stated and stated.checksum and self._is_begun and not self._digests:
-            stated.warning = f"the checksum of {name!a} came too late to be compared"
+            raise IntegrityError(
+                f"the checksum of {name!a} came too late to be compared", hint="try again"
+            )
         for kind, wanted, hasher in self._digests:
             if (found := hasher.hexdigest()) != wanted:
                 raise IntegrityError(
