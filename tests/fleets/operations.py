@@ -52,6 +52,8 @@ class Operations:
         self._installed.expect(name, content, file_name)
         how = {"wait": "waits", "stage": "stages", "background": "background", "expect": "expects"}
         how = {flag: given[word] for flag, word in how.items() if given.get(word)}
+        if not any(content.entries.values()):
+            how["size"] = 0
 
         def by_python() -> dict[str, Any]:
             return dataclasses.asdict(strew.push(source, version, **how))
