@@ -28,6 +28,7 @@ from strew.client.naming import own_signatory, withdraw
 from strew.client.push.push import run_push
 from strew.client.push.request import Push, is_path, times_of
 from strew.client.release.activate import Activate, run_activate
+from strew.client.release.removal import Removal
 from strew.client.release.waves import parse_share, parse_waves
 from strew.client.versions.finding import find_current, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
@@ -486,6 +487,7 @@ def remove(
 
     Raises:
         NotFoundError: The version is not published.
+        ConfigurationError: Machines would return to a version that has failed or was rolled back.
 
     Example:
         >>> pushed = strew.push("build", "trial:1")
@@ -499,6 +501,7 @@ def remove(
         async with connected(settings) as client:
             present = await client.resolve(name)
             pods = await ask_for_pods(client, out)
+            await Removal(client, settings, await client.names(), out).prepare(present)
             await withdraw(client, present, settings, own_signatory(settings))
         warn_of_pods(present, pods, out)
         return _published(present)

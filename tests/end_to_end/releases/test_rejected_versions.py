@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+import strew
 from tests.end_to_end.releases.test_tags import ends, node, push, runs
 from tests.support.machines import Fleet
 
@@ -73,6 +74,15 @@ def test_a_removal_skips_a_version_that_has_failed(fleet: Fleet, layout: str, wa
     push(fleet, "3=c")
     ends(fleet, "rm app:3")
     assert settled_runs(fleet) == ["1=a", "2=bad", "3=c", *["1=a"] * (layout == "flat")]
+
+
+def test_a_removal_from_python_skips_a_version_that_has_failed(fleet: Fleet) -> None:
+    start(fleet, "flat")
+    push(fleet, "1=a")
+    push(fleet, "2=bad", code=8)
+    push(fleet, "3=c")
+    strew.remove("app:3", at=fleet.at, fleet_key=fleet.key.text)
+    assert settled_runs(fleet) == ["1=a", "2=bad", "3=c", "1=a"]
 
 
 @pytest.mark.parametrize("follow", ["app:*", "app:1.*"])

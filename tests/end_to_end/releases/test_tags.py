@@ -152,12 +152,12 @@ def test_an_aborted_rollout_begins_again_only_by_force(tmp_path: Path, way: str)
 
 
 @pytest.mark.guard("false success")
-def test_a_push_that_waits_fails_if_it_may_not_activate(fleet: Fleet) -> None:
+def test_a_push_fails_if_it_may_not_activate(fleet: Fleet) -> None:
     node(fleet, "one")
     made = fleet.result("token", "new", "--role", "publish", "--scope", "app:v*")
     fleet.env["STREW_TOKEN"] = made["token"]
     push(fleet, "v1=a", code=6)
-    assert "not activated" in ends(fleet, "push app.bin app:v1").err
+    assert "not activated" in ends(fleet, "push app.bin app:v1", 6).err
 
 
 @pytest.mark.parametrize("layout", ["releases", "flat"])

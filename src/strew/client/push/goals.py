@@ -54,13 +54,11 @@ class PushGoal(PushStep):
 
 
 class ActivationGoal(PushGoal):
-    """The machines install the version and run it. A push that `waits` for that fails if it may
-    not activate the version."""
+    """The machines install the version and run it."""
 
-    def __init__(self, destination: PushDestination, settings: Settings, *, waits: bool) -> None:
+    def __init__(self, destination: PushDestination, settings: Settings) -> None:
         super().__init__(destination)
         self._settings = settings
-        self._waits = waits
         self._is_due = True
         """Whether the version is still to be activated."""
         self._ends_staging = False
@@ -86,7 +84,7 @@ class ActivationGoal(PushGoal):
     async def after_name(
         self, tracker: NodeClient, artifact: ArtifactId, checked: CheckReport
     ) -> None:
-        """Activate the version, once."""
+        """Activate the version, once. Raises DeniedError if the token or key may not."""
         to = self._to
         if self._ends_staging:  # before the name, the staged version would have counted as active
             change = partial(replace, staging=False)
@@ -98,11 +96,10 @@ class ActivationGoal(PushGoal):
                     tracker, self._settings, to.name, artifact, to.out
                 )
             except DeniedError as error:
-                problem = f"{to.name} is published, but not activated"
-                if self._waits:
-                    hint = f"use a token or key for '{to.name.name}:*', or push with --stage"
-                    raise DeniedError(f"{problem}: {error.message}", hint=hint) from None
-                to.out.warn(f"{problem}: {error}")
+                raise DeniedError(
+                    f"{to.name} is published, but not activated: {error.message}",
+                    hint=f"use a token or key for '{to.name.name}:*', or push with --stage",
+                ) from None
             if self.activation is not None:  # the wait may go on at another tracker
                 self.activation.rollout.pointing.client = to.tracker
         self._is_due = False

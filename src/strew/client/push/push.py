@@ -69,11 +69,7 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
         AsyncExitStack() as stack,
     ):
         to = PushDestination(tracker, name, signatory, out, outage_policy)
-        goal = (
-            await _staging_goal(to)
-            if request.stage
-            else ActivationGoal(to, settings, waits=request.waits)
-        )
+        goal = await _staging_goal(to) if request.stage else ActivationGoal(to, settings)
         source, advice = await _open_source(request, settings, to, limit, stack)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(request.background, settings.pack)
