@@ -54,7 +54,7 @@ Fields = dict[tuple[str, str], set[str]]
 
 def page(today: Listing) -> str:
     """The whole page. The fields of releases count too: one run does not show all of them."""
-    released = (listing.read(path.read_text()) for path in RELEASED)
+    released = map(listing.promised, RELEASED)
     fields = fields_in([today, *released, RARE])
     lines = [
         *("## Exit codes", "| exit code | `code` of the error | meaning |", "|---|---|---|"),

@@ -365,6 +365,15 @@ rm rel:2"""
 """What is asked of the node that has releases."""
 
 
+REMOVED_FIELDS = {"result.nodes[].manifest_format"}
+"""Fields of --json that were removed on purpose. The changelog names each."""
+
+
+def promised(path: Path) -> Listing:
+    """The listing of a release, without what was removed on purpose."""
+    return {name: parts - REMOVED_FIELDS for name, parts in read(path.read_text()).items()}
+
+
 EMPTY = "[]=none"
 """Ends the path of a list without entries: what fields these have was not seen in this run, such as
 the causes of a transfer that lost no time."""

@@ -7,7 +7,7 @@ import pytest
 
 from strew.settings.keys import ANY_KEYS
 from tests.docs.scripting import page
-from tests.released.listing import EMPTY, Listing, everything, read, write
+from tests.released.listing import EMPTY, Listing, everything, promised, read, write
 
 SCRIPTING = Path(__file__).parents[2] / "docs/scripting.md"
 
@@ -15,9 +15,6 @@ RELEASED = sorted(Path(__file__).parent.glob("*.txt"))
 
 CHANGED_DEFAULTS = {"setting payload-threads": ("default=0", "default=auto")}
 """Defaults that were changed on purpose, from and to. The changelog names each."""
-
-REMOVED_FIELDS = {"result.nodes[].manifest_format"}
-"""Fields of --json that were removed on purpose. The changelog names each."""
 
 SKIPPED_MESSAGES = ("message 0x19", "message 0x1c", "message 0x1d")
 """The plans and reports of the earlier push. Released nodes exchange chunks with this version by
@@ -56,7 +53,7 @@ def today(tmp_path_factory: pytest.TempPathFactory) -> Listing:
 @pytest.mark.guard("released usage")
 @pytest.mark.parametrize("path", RELEASED, ids=lambda path: path.stem)
 def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> None:
-    released = {name: parts - REMOVED_FIELDS for name, parts in read(path.read_text()).items()}
+    released = promised(path)
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if old in released.get(name, ()):
             released[name] = released[name] - {old} | {new}
