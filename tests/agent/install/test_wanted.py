@@ -19,6 +19,7 @@ from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
+from strew.protocol.releases import Position
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.test_holds import manifest_of, put_all
 
@@ -92,13 +93,27 @@ async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_p
     assert wanted.by_place == {"app": old if is_withdrawn else installed}
 
 
+async def test_a_flat_machine_passes_over_what_is_not_active_for_it(tmp_path):
+    names = index_of(record_of("app:1", A, 1), record_of("app:2", B, 3, "renamed"))
+    wanted = Wanted(FlatPlaces(tmp_path, Owners(None)))
+
+    async def installed(wave=""):
+        await wanted.update(FollowedNames(names, ("app:*",), Position(wave, 0)), ())
+        return {place: record.artifact for place, record in wanted.by_place.items()}
+
+    assert await installed() == {"app": A, "renamed": B}
+    names.put(record_of("app:current", A, 2))
+    assert await installed() == {"app": A}
+    names.put(record_of("app:3", C, 4)), names.put(record_of("app:current.canary", C, 5))
+    assert await installed() == {"app": A}
+    assert (await installed("canary"))["app"] == C
+    names.put(withdrawal_of(names.get("app:current.canary"), 5, 0.0))
+    assert await installed("canary") == {"app": A}
+
+
 def test_a_version_counts_before_a_pointer_to_it(tmp_path):
     records = [record_of("app:current", A, 1), record_of("app:1", A, 2)]
     names = index_of(*records, record_of("app:previous", B, 3))
-    in_flat = [
-        record.reference for record in FlatPlaces(tmp_path, Owners(None)).names_at("app", names)
-    ]
-    assert in_flat == ["app:1", "app:current", "app:previous"]
     assert list(VersionPlaces(tmp_path, None).names_at(A, names)) == records[::-1]
 
 

@@ -97,3 +97,36 @@ def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path
         assert nodes["test"].port not in [node["port"] for node in status["nodes"]]
         until(lambda: run("status", "test:2").final["failed"] == 2, "both failures")
         assert run("status", "test:2").final["total"] == 2
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("has_tracker", [True, False])
+def test_a_flat_machine_that_joins_during_a_rollout_gets_what_is_active_for_it(
+    tmp_path: Path, has_tracker: bool
+) -> None:
+    with Members(tmp_path) as fleet:
+        first = fleet.tracker("first") if has_tracker else fleet.member("first")
+        fleet.env["STREW_AT"] = first.at
+
+        def join(name: str, *flags: str) -> Process:
+            hook = f'echo "$STREW_TAG" >> {name}.log'
+            return fleet.member(name, *flags, "--run", hook, by=[first.at], follow="app:*")
+
+        def tags(name: str) -> list[str]:
+            log = tmp_path / f"{name}.log"
+            return log.read_text().split() if log.exists() else []
+
+        join("good", *RELEASES, "--label", "wave=canary")
+        fleet.all_know()
+        assert push(fleet, first, 1, "--wait").code == 0
+        for tag in (2, 3):
+            assert push(fleet, first, tag, "--stage", "--wait").code == 0
+        assert fleet.call("activate", "app:2", "--waves", "canary").code == 0
+        join("flat"), join("canary", "--label", "wave=canary")
+        until(lambda: tags("flat") and tags("canary"), "their first versions")
+        assert (tags("flat"), tags("canary")) == (["1"], ["2"])
+        fleet.all_know()
+        assert fleet.call("rollback", "app:2").code == 0
+        assert fleet.call("activate", "app:3").code == 0
+        assert push(fleet, first, 4, "--wait").code == 0
+        assert (tags("flat"), tags("canary")) == (["1", "3", "4"], ["2", "1", "3", "4"])

@@ -188,8 +188,8 @@ class Facts:
         pointers = [r for r in own if r.is_pointer and _is_in_wave(host, r.tag[len("current.") :])]
         pointer = pointers[-1] if pointers and host.follows(f"{name}:current") else None
         wanted = pointer
-        if host.layout == "flat":
-            wanted = _newest_followed(host, own)
+        if host.layout == "flat" and pointer is None:
+            wanted = _newest_followed(host, [r for r in own if not r.tag.startswith("current.")])
         runs, view = self._runs(host, name), self._installed.views[host.name, name][-1]
         present = frozenset(content.files for content in view.present)
         since_s = self._fleet.now if is_running(host) else self.heard_until_s(host)

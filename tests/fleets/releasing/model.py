@@ -111,10 +111,11 @@ class State:
         return self.is_rolling_back or (is_by_command and not further)
 
     def wanted(self, machine: Machine) -> Build | None:
-        if machine.is_flat and f"{self.name}:*" in machine.patterns:
-            return next(reversed(self.tags.values()), None)
         waves = (build for _, members, build in reversed(self.waves) if machine.name in members)
-        return next(waves, self.current)
+        build = next(waves, self.current)
+        if build is None and machine.is_flat and f"{self.name}:*" in machine.patterns:
+            return next(reversed(self.versions.values()), None)
+        return build
 
     def files_on(self, machine: str) -> str | None:
         return self.active[machine].files if machine in self.active else None
@@ -295,7 +296,7 @@ class Course:
         """A machine has joined or returned. Nobody can tell whether a share includes it."""
         state, new = self.state, self._conditions.machines[machine]
         for place, (word, members, build) in enumerate(state.waves):
-            may_enter = machine not in members and not new.is_flat
+            may_enter = machine not in members
             if may_enter and (new.is_canary if word == "canary" else self.maybe()):
                 state.waves[place] = word, members | {machine}, build
         if new.is_flat:  # it may learn of a version before it learns of `current`

@@ -26,7 +26,7 @@ from strew.agent.install.places import Places
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.announcer import Nudge
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import spread_of
 from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
@@ -167,8 +167,8 @@ class EarlyDownloads:
             if artifact == record.artifact or not early.has_data:
                 continue
             notice = early.place.publication
-            facts = (record.reference, record.name, record.size_bytes)
-            is_alike = facts == (notice.reference, notice.name, notice.size_bytes)
+            facts = (name_of(record.reference), record.name, record.size_bytes)
+            is_alike = facts == (name_of(notice.reference), notice.name, notice.size_bytes)
             transfer = early.wish.transfer
             if is_alike and transfer.is_provisional and transfer.is_running and provisional is None:
                 provisional, early.has_data = early.wish, False

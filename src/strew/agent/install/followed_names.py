@@ -7,13 +7,22 @@ does not follow has no effect there, even if its files are there under another n
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
-from strew.protocol.name_index import NameIndex
+from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT, is_active_name, is_pointer, version_in
+from strew.protocol.releases import (
+    CURRENT,
+    NOWHERE,
+    Position,
+    active_versions,
+    applies,
+    is_active_name,
+    is_pointer,
+    version_in,
+)
 from strew.protocol.successors import has_successor, unheard_successors
 from strew.protocol.tags import Meaning, tag_in
 
@@ -26,7 +35,10 @@ def all_tags(patterns: Iterable[str]) -> tuple[str, ...]:
 class FollowedNames:
     """The part of an index that `patterns` match. The queries are those of NameIndex."""
 
-    def __init__(self, index: NameIndex, patterns: tuple[str, ...]) -> None:
+    def __init__(
+        self, index: NameIndex, patterns: tuple[str, ...], position: Position = NOWHERE
+    ) -> None:
+        self.position = position
         self._index = index
         self.patterns = patterns
 
@@ -45,7 +57,7 @@ class FollowedNames:
 
     def with_all_tags(self) -> FollowedNames:
         """The view of all tags of the NAMEs of which any is followed."""
-        return FollowedNames(self._index, all_tags(self.patterns))
+        return FollowedNames(self._index, all_tags(self.patterns), self.position)
 
     @property
     def revision(self) -> int:
@@ -67,6 +79,24 @@ class FollowedNames:
 
     def of_file(self, name: str) -> list[Publication]:
         return self._followed(self._index.of_file(name))
+
+    def released(self, records: Collection[Publication]) -> list[Publication]:
+        """These records without the pointers of other waves, and without what was published after
+        the followed pointer that is in force on this machine. That is staged, or its own pointer is
+        about to come."""
+        names = {name_of(record.reference) for record in records}
+        pointers = self._followed(pointer for name in names for pointer in self.pointers(name))
+        active = active_versions(pointers, *self.position)
+        return [
+            record
+            for record in records
+            if rank(record) <= rank(active.get(name_of(record.reference), record))
+            and (not is_active_name(record.reference) or applies(record.reference, *self.position))
+        ]
+
+    def one_of_each_file(self, name: str) -> Iterable[Publication]:
+        """A record for each file name that the versions of a NAME have."""
+        return {record.name: record for record in self._index.present(name) if record.name}.values()
 
     def was_withdrawn(self, artifact: str) -> bool:
         return bool(self._followed(self._index.withdrawals_of(artifact)))

@@ -37,6 +37,7 @@ from strew.agent.install.owners import Claim, Owners
 from strew.agent.install.places import Places
 from strew.agent.install.wanted import InstalledEarlier, Refusal, Wanted
 from strew.agent.trust.trusting import Trusting
+from strew.api.formats.current import takes_part
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_name
 from strew.discovery.announce.patterns import name_of
@@ -46,10 +47,10 @@ from strew.lifecycle.states import LifeState
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.node import Obtain
-from strew.protocol.messages import Invited, StateChanged
+from strew.protocol.messages import Invited, PeerId, StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.releases import is_active_name, is_pointer
+from strew.protocol.releases import NOWHERE, Position, is_active_name, is_pointer, number_of
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
@@ -80,6 +81,7 @@ class Follower:
     def __init__(
         self,
         patterns: tuple[str, ...],
+        peer: PeerId,
         places: Places,
         owners: Owners,
         activator: Activator | None,
@@ -95,6 +97,7 @@ class Follower:
         """Follows the names that match `patterns`. `activator` is None if `places` has one version
         of each file."""
         self._patterns = patterns
+        self._number = number_of(peer)
         self._places = places
         self._owners = owners
         self._activator = activator
@@ -155,7 +158,13 @@ class Follower:
 
     def _followed(self) -> FollowedNames:
         """The followed names as they are now."""
-        return FollowedNames(self._names.index(), self._patterns)
+        position = Position(self._hooks.deployment.wave, self._number)
+        return FollowedNames(self._names.index(), self._patterns, position)
+
+    def position_in(self, name: str) -> Position:
+        """The position of this machine in the rollouts of a NAME."""
+        names = self._followed()
+        return names.position if takes_part(names.patterns, self._names.index(), name) else NOWHERE
 
     # --- events ----------------------------------------------------------------------------------
 

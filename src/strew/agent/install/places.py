@@ -93,10 +93,9 @@ class FlatPlaces:
         return record.name
 
     def names_at(self, place: str, names: FollowedNames) -> Iterable[Publication]:
-        """The names of what may be at a place. The last published name counts. `previous` is
-        published with each activation, just before `current`, and only says where to go back to: it
-        counts if there is no other."""
-        found = names.of_file(place)
+        """The names of what may be at a place. The last published name counts, of those that are
+        released. `previous` only says where to go back to: it counts if there is no other."""
+        found = names.released(names.of_file(place))
         last = [record for record in found if is_previous(record.reference)]
         first = (record for record in reversed(found) if not is_previous(record.reference))
         return chain(first, reversed(last))

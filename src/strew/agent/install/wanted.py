@@ -16,6 +16,7 @@ from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.announce.patterns import name_of
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.releases import Position, is_active_name
 
 _log = Logger(__name__)
 
@@ -39,8 +40,8 @@ class Wanted:
     after each `update`."""
 
     def __init__(self, places: Places) -> None:
-        self._patterns: tuple[str, ...] = ()
-        """The patterns of the last `update`."""
+        self._terms: tuple[tuple[str, ...], Position] | None = None
+        """The patterns and the machine's position at the last `update`."""
         self._places = places
         self.by_place: dict[str, Publication] = {}
         self.refused: dict[str, list[Refusal]] = {}
@@ -77,8 +78,9 @@ class Wanted:
     async def update(self, names: FollowedNames, surplus: Collection[str]) -> set[str]:
         """Take over changed names; `surplus` are artifacts that are not to be kept. Returns the
         places where something else belongs now, or the same by another record."""
-        changed = names.changed_since(self._revision if names.patterns == self._patterns else None)
-        self._patterns, self._revision = names.patterns, names.revision
+        terms = names.patterns, names.position
+        changed = names.changed_since(self._revision if terms == self._terms else None)
+        self._terms, self._revision = terms, names.revision
         if changed is None:
             changed = [*self._named, *names.references()]
         due = self._due
@@ -92,6 +94,8 @@ class Wanted:
             if record is not None and record.name and not is_withdrawn(record):
                 self._named[reference] = self._places.place_of(record)
                 due.add(self._named[reference])
+        for name in {name_of(r) for r in changed if is_active_name(r) and names.has(r)}:
+            due.update(map(self._places.place_of, names.one_of_each_file(name)))  # may be held back
         if surplus != self._surplus:
             for artifact in set(surplus) ^ set(self._surplus):
                 due.update(map(self._places.place_of, names.of_artifact(artifact)))

@@ -25,11 +25,10 @@ from strew.agent.trust.eviction import FleetKeyReplacement
 from strew.agent.trust.trusting import Trusting
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
-from strew.api.formats.current import takes_part
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
-from strew.protocol.releases import NOWHERE, Deployment, DeploymentChanged, Position, number_of
+from strew.protocol.releases import DeploymentChanged
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
@@ -92,6 +91,7 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
         activator = Activator(into, core.peer, driver, store, core.artifacts, core.trusting, hooks)
     return Follower(
         core.settings.follow,
+        core.peer,
         places,
         owners,
         activator,
@@ -161,12 +161,6 @@ class NodeProcess(MemberProcess):
         """Leave out the joined trackers, because their event streams tell of a new key."""
         return recorded
 
-    def _position(self, name: str) -> Position:
-        """The position of this machine in the rollouts of a NAME."""
-        if not takes_part(self.settings.follow, self.names.index(), name):
-            return NOWHERE
-        return Position(Deployment(labels=self.settings.label).wave, number_of(self.identity.node))
-
     async def _restore_holds(self) -> None:
         """Hold what pods have mounted, and answer their driver from now on."""
         volumes = Volumes(
@@ -174,7 +168,7 @@ class NodeProcess(MemberProcess):
             self.store,
             self.swarms,
             self.artifacts,
-            Resolver(self.names, self.trackers, self.trusting, self._position),
+            Resolver(self.names, self.trackers, self.trusting, self.follower.position_in),
             self._gossip,
             self.follower,
         )

@@ -173,11 +173,15 @@ class NameRecords:
 
     def _wanted(self, machine: _Machine) -> Publication | None:
         patterns = machine.node.follows
-        if machine.deployment.layout != "releases":  # the last name counts, whichever its wave
-            if patterns not in self._flat:
-                self._flat[patterns] = _last_followed(self.records, patterns)
-            return self._flat[patterns]
-        return self.pointer_for(patterns, machine.position)
+        pointer = self.pointer_for(patterns, machine.position)
+        if machine.deployment.layout == "releases":
+            return pointer
+        if pointer is not None and follows(patterns, pointer.reference):
+            return pointer
+        if patterns not in self._flat:
+            others = (record for record in self.records if not is_active_name(record.reference))
+            self._flat[patterns] = _last_followed(others, patterns)
+        return self._flat[patterns]
 
     def pointer_for(self, patterns: tuple[str, ...], position: Position) -> Publication | None:
         """The pointer that decides what is active for a follower with these patterns."""
