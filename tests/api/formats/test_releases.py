@@ -1,5 +1,7 @@
 """What is active where, by names and by what nodes report."""
 
+from msgspec.structs import replace
+
 from strew.api.formats.releases import releases_of
 from strew.api.formats.values import NodeReport
 from strew.protocol.messages import PeerId
@@ -59,9 +61,10 @@ def test_machines_with_the_flat_layout_count_for_the_version_that_they_install()
     [release] = at_once(releases_of(names, [node(PEERS[0], "1.2", layout="flat")]))
     assert [(wave.machines, wave.done) for wave in release.waves] == [(1, 1)]
     staged = [*names, named("1.4", "1.4", 5)]
-    [release] = at_once(releases_of(staged, [node(PEERS[0], "1.4", layout="flat")]))
+    series = replace(node(PEERS[1], "1.4", layout="flat"), follows=("app:1.*",))
+    [release] = at_once(releases_of(staged, [node(PEERS[0], "1.2", layout="flat"), series]))
     waves = [(wave.wave, wave.version, wave.machines, wave.done) for wave in release.waves]
-    assert waves == [("flat", "1.4", 1, 1), ("100%", "1.2", 0, 0)]
+    assert waves == [("flat", "1.4", 1, 1), ("100%", "1.2", 1, 1)]
 
 
 def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
@@ -82,14 +85,14 @@ def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
         node(PEERS[4], "1.3"),
         *(node(peer, "1.2") for peer in PEERS[5:15]),
         node(PEERS[15], "1.3", wave="canary"),
-        node(PEERS[16], "1.3", layout="flat"),
+        node(PEERS[16], "1.2", layout="flat"),
     ]
     [release] = at_once(releases_of(names, nodes))
     rows = [
         (wave.version, wave.machines, wave.done, wave.running, wave.failed)
         for wave in release.waves
     ]
-    assert rows == [("1.3", 1, 1, 0, 0), ("1.3", 6, 3, 1, 1), ("1.2", 10, 10, 0, 0)]
+    assert rows == [("1.3", 1, 1, 0, 0), ("1.3", 5, 2, 1, 1), ("1.2", 11, 11, 0, 0)]
     first, second, last = (wave.wave for wave in release.waves)
     assert (first, last) == ("canary", "100%") and second.endswith("%")
     [failure] = release.waves[1].failures

@@ -145,7 +145,8 @@ class NameRecords:
         """The tag that each pointer means, by its reference."""
         self._flat: dict[tuple[str, ...], Publication | None] = {}
         self._followed: dict[tuple[str, ...], list[Publication]] = {}
-        """What is wanted with the layout `flat`, and the pointers that count, by patterns."""
+        """What is wanted with the layout `flat` if no pointer applies, and the pointers that count, by
+        patterns."""
 
     @cached_property
     def _tags(self) -> Tags:
@@ -173,11 +174,13 @@ class NameRecords:
 
     def _wanted(self, machine: _Machine) -> Publication | None:
         patterns = machine.node.follows
-        pointer = self.pointer_for(patterns, machine.position)
         if machine.deployment.layout == "releases":
-            return pointer
-        if pointer is not None and follows(patterns, pointer.reference):
-            return pointer
+            return self.pointer_for(patterns, machine.position)
+        for pointer in self.pointers:
+            if applies(pointer.reference, *machine.position) and follows(
+                patterns, pointer.reference
+            ):
+                return pointer
         if patterns not in self._flat:
             others = (record for record in self.records if not is_active_name(record.reference))
             self._flat[patterns] = _last_followed(others, patterns)
