@@ -63,7 +63,15 @@ async def test_an_empty_place_goes_to_the_name_that_was_published_first(
         names.put(record)
         await wanted.update(FollowedNames(names, ("*",)), ())
     assert wanted.by_place == {"app": records[0]}
-    assert wanted.refused == {"app": [(records[2], "the file name 'app' belongs to app")]}
+    assert wanted.refused == {"app": [(records[2], "the file name 'app' belongs to another name")]}
+
+
+async def test_a_second_name_does_not_bring_the_staged_files_of_the_owner(tmp_path: Path) -> None:
+    active = record_of("app:current", A, 1)
+    names = index_of(active, record_of("app:2", B, 2), record_of("docs:1", B, 3))
+    wanted = Wanted(FlatPlaces(tmp_path, Owners(None)))
+    await wanted.update(FollowedNames(names, ("*",)), ())
+    assert wanted.by_place == {"app": active}
 
 
 async def test_an_owner_keeps_its_place_until_it_is_known_to_be_gone(tmp_path: Path) -> None:
@@ -96,7 +104,9 @@ async def test_a_second_name_waits_until_the_place_is_free(tmp_path: Path, way: 
         publish(origin, build(tmp_path, "app"), "app:latest")
         await until(lambda: content(into / "build"))
         publish(origin, build(tmp_path, "docs"), "docs:1")
-        await until(lambda: refusals(node) == {"docs": "the file name 'build' belongs to app"})
+        await until(
+            lambda: refusals(node) == {"docs": "the file name 'build' belongs to another name"}
+        )
         assert content(into / "build") == b"app"
         publish(origin, build(tmp_path, "app two"), "app:latest")
         await until(lambda: content(into / "build") == b"app two")
@@ -235,7 +245,7 @@ async def test_a_second_name_is_not_published(publisher: Publisher, tmp_path: Pa
 async def test_names_that_no_machine_has_in_one_place_are_published(publisher: Publisher) -> None:
     async with (
         publisher.node("one", "app:*", "team/*"),
-        publisher.node("two", "docs:*"),
+        publisher.node("two", "docs:*", *(f"other{number}:*" for number in range(9))),
         publisher.node("both", "app:*", "docs:*", layout="releases"),
     ):
         await publisher.push("app", "app:1")

@@ -81,18 +81,17 @@ def test_get_a_model(origin: Origin, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.guard("lost data")
-def test_a_model_does_not_replace_one_of_the_same_name_silently(origin: Origin) -> None:
-    def warnings(owner: str, reference: str, *flags: str) -> str:
+def test_a_model_does_not_replace_one_of_the_same_name(origin: Origin) -> None:
+    def push(owner: str, reference: str, *flags: str, code: int = 0) -> dict[str, object]:
         publish(origin.hub, "5" * 40, {"config.json": reference.encode()}, f"{owner}/twin")
-        done = origin.fleet.call(
-            "push", f"hf://{owner}/twin", reference, "--at", origin.at.at, *flags
-        )
-        return "".join(event["message"] for event in done.events if event["type"] == "warning")
+        return origin.call("push", f"hf://{owner}/twin", reference, *flags, code=code)
 
     origin.fleet.all_know()
-    assert not warnings("first", "first:1") and not warnings("fork", "first:2")
-    assert not warnings("second", "second:1", "--file-name=second")
-    assert "same file name as first:2, and replaces it on 1 machine" in warnings("third", "third:1")
+    push("first", "first:1")
+    push("fork", "first:2", "--wait")
+    assert "'twin' belongs to first" in str(push("second", "second:1", code=9)["message"])
+    push("second", "second:1", "--file-name=second", "--wait")
+    assert content_of(origin.node.into / "twin") == {"config.json": b"first:2"}
 
 
 def test_a_program_opens_a_file_of_a_model(origin: Origin, tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from strew.discovery.announce.places import (
     RELEASES,
     nesting_of,
     newest_by_name,
-    taken_by,
+    taken,
 )
 from strew.errors import NotFoundError
 from strew.protocol.publication import Publication
@@ -118,12 +118,12 @@ class FlatPlaces:
         name, holder = name_of(record.reference), self._owners.holder(record.name, names)
         if holder is not None and holder.name == name:
             return ""
-        newest = newest_by_name(names.of_file(record.name))
-        owner = holder.name if holder is not None else next(iter(newest), name)
-        own = newest.get(owner, holder)
+        records = names.of_file(record.name)
+        owner = holder.name if holder is not None else next(iter(newest_by_name(records)), name)
+        own = newest_by_name(names.released(records)).get(owner, holder)
         if owner == name or (own is not None and own.artifact == record.artifact):
             return ""
-        return taken_by(owner, record.name)
+        return taken(record.name)
 
     def _mark_at(self, place: str) -> Mark | None:
         return mark_at(os.path.realpath(self._into / place))

@@ -11,11 +11,13 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from strew.api.formats.values import NodeReport
+from strew.api.server.gate import limit_of_caller
 from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.patterns import follower_of, follows, name_of
-from strew.discovery.announce.places import nesting_of, newest_by_name, taken_by
+from strew.discovery.announce.places import nesting_of, newest_by_name, taken
+from strew.discovery.gossip.protocol import FOLLOWS_MANY
 from strew.errors import ConfigurationError, NotFoundError
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, Deployment, is_pointer
@@ -52,7 +54,7 @@ async def require_place(
     artifacts, pace = {record.artifact for record in records}, LoopTurns()
     for node in await _reporting(fleet, clients, is_follower):
         await pace.step()
-        if node.deployment is None or not is_follower(node.follows):
+        if node.deployment is None or FOLLOWS_MANY in node.follows or not is_follower(node.follows):
             continue
         if node.deployment.layout == "releases":
             if nesting:
@@ -61,12 +63,14 @@ async def require_place(
         newest = followed(node.follows)
         owner = _owner(node.deployment, list(newest), artifacts)
         if owner not in ("", name) and newest[owner].artifact != artifact:
+            limit = limit_of_caller()
+            is_readable = limit is None or limit.has(newest[owner].reference)
             raise _refusal(
                 reference,
                 node,
-                taken_by(owner, file_name),
+                taken(file_name, owner if is_readable else ""),
                 "rename the file or folder, or give --file-name for an address; or free the file "
-                f"name: remove the versions of {owner}, or do not follow both names there",
+                "name: remove the versions of its owner, or do not follow both names there",
             )
 
 

@@ -33,9 +33,10 @@ def newest_by_name(records: Iterable[Publication]) -> dict[str, Publication]:
     return newest
 
 
-def taken_by(owner: str, file_name: str) -> str:
-    """Why a machine with the layout `flat` refuses other files with this name."""
-    return f"the file name {file_name!r} belongs to {owner}"
+def taken(file_name: str, owner: str = "") -> str:
+    """Why a machine with the layout `flat` refuses other files with this name. Reports leave the
+    `owner` out, because their reader may be limited to other names."""
+    return f"the file name {file_name!r} belongs to {owner or 'another name'}"
 
 
 def nesting_of(reference: str) -> str:

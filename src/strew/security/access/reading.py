@@ -66,6 +66,7 @@ _EMPTIED: Final[Mapping[str, Any]] = {
     "announcer": {},
     "dht": None,
     "me": None,
+    "owner": "",
     "trouble": "",
 }
 """Fields with free text that may contain names or digests, and their replacements."""

@@ -45,9 +45,9 @@ from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.artifacts.running.targets import NEWER_ARE_KEPT, WAS_REMOVED, FollowedFolder
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
-from strew.agent.install.places import RELEASES
 from strew.api.server.loop_turns import LoopTurns
 from strew.content.digest import ArtifactId
+from strew.discovery.announce.places import RELEASES
 from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
