@@ -344,7 +344,8 @@ class Versions:
             spare += earlier[1:2]
             if history.trial or active is None or active.result != "failed":
                 spare.append(history.before_rollout())  # the rollout may still undo itself
-        needed = earlier[:1] + [entry for entry in spare if entry and entry.artifact in here]
+        needed = [] if history.repeats_rollback() else earlier[:1]
+        needed += [entry for entry in (*earlier[:1], *spare) if entry and entry.artifact in here]
         previous = names.get(f"{name}:{PREVIOUS}")
         # the next activation begins by pointing `previous` at the active version
         names_no_earlier = previous is None or (active and previous.artifact == active.artifact)
