@@ -173,6 +173,9 @@ def test_zone_and_wave_limit_it(
     site: Site, seed: int, flags: tuple[str, ...], meant: set[str]
 ) -> None:
     app = site.registry.push(f"limited{seed}:1", image(layer(seed, 1000)))
+    if not meant:
+        site.push(f"limited{seed}:1", *flags, "--wait", code=8)
+        flags += ("--expect", "0")
     result = site.push(f"limited{seed}:1", *flags, "--wait")
     assert result["nodes_done"] == result["nodes_expected"] == len(meant)
     ports = {site.fleet.machines[name].port for name in meant}

@@ -7,10 +7,9 @@ compared with the first one instead. Bytes of two answers are joined only if
 - a digest of the whole is known, which the caller compares (see `verifier`), or
 - the later answer begins at the first byte, and repeats all that was given before.
 
-A validator may be made of a time and a size, which another file can have too. Unless a digest is
-known, joined bytes are therefore compared with the source as well: in samples at the end (see
-`kept`), and all of them after an outage. Only a validator that `is_resumable` spares that, but for
-samples after an outage.
+A validator may be made of a time and a size, which another file can have too. Bytes that it has
+joined are therefore compared with the source in samples at the end (see `kept`), and those of a URL
+in full after an outage. A description that `is_resumable` needs only samples, after an outage.
 
 A reading in ranges goes on with one request where ranges cannot work: see `OneRequest`.
 """
