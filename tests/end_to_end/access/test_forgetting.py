@@ -72,7 +72,8 @@ def test_all_processes_forget_a_dead_machine_also_over_restarts(
             until(lambda at=process: not away_ports(at), f"{process.name} to forget it")
             assert dead.at not in targets(process)
         path = str(make_file(tmp_path / "app.bin", 100))
-        assert fleet.call("push", path, "app:1", "--fail-if-away", "--at", first.at).code == 0
+        flags = ("--fail-if-away", "--expect=0", "--at", first.at)
+        assert fleet.call("push", path, "app:1", *flags).code == 0
 
 
 def test_a_machine_is_forgotten_in_profile_strict(tmp_path: Path) -> None:

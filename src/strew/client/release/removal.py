@@ -144,5 +144,5 @@ def _rejected_for(
 
 def _last_good(history: History, records: Sequence[Publication], file: str) -> Publication | None:
     """The record of the last earlier version of a file that is fit to be active."""
-    builds = {(r.artifact, tag_in(r)): r for r in records if r.name == file}
+    builds = {(str(r.artifact), tag_in(r)): r for r in records if r.name == file}
     return next(filter(None, (builds.get((e.artifact, e.tag)) for e in history.earlier())), None)
