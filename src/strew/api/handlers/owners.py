@@ -98,4 +98,4 @@ def _owner(deployment: Deployment, names: Sequence[str], artifacts: set[Artifact
 
 def _refusal(reference: str, node: NodeReport, reason: str, hint: str) -> ConfigurationError:
     machine = (node.machine and node.machine.name) or Address(node.host, node.port)
-    return ConfigurationError(f"{reference} is not published: on {machine} {reason}", hint=hint)
+    return ConfigurationError(f"{reference} is refused: on {machine} {reason}", hint=hint)
