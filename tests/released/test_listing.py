@@ -13,7 +13,10 @@ SCRIPTING = Path(__file__).parents[2] / "docs/scripting.md"
 
 RELEASED = sorted(Path(__file__).parent.glob("*.txt"))
 
-CHANGED_DEFAULTS = {"setting payload-threads": ("default=0", "default=auto")}
+CHANGED_DEFAULTS = {
+    "setting payload-threads": ("default=0", "default=auto"),
+    "setting into": ("default=.", "default="),
+}
 """Defaults that were changed on purpose, from and to. The changelog names each."""
 
 SKIPPED_MESSAGES = ("message 0x19", "message 0x1c", "message 0x1d")

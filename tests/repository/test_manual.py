@@ -71,7 +71,7 @@ run_on log.serve strew serve --listen 0.0.0.0:7300
 export STREW_FLEET_KEY=$HOME/.local/share/strew/serve/fleet.key
 key_of_serve=$(grep -oP 'ed25519:\\S+' log.serve)
 other_key=$(strew key new other.key | grep -oP 'ed25519:\\S+' | head -n 1)
-printf 'join = "10.0.0.1"\\nfollow = "app:*"\\ndata = "data"\\n' > node.toml
+printf 'join = "10.0.0.1"\\nfollow = "app:*"\\ninto = "."\\ndata = "data"\\n' > node.toml
 run_on log.6 on 6 "strew node --config ../node.toml --listen 0.0.0.0"
 { cat node.toml; echo "trust = '$other_key'"; } > node-7.toml
 run_on log.7 on 7 "strew node --config ../node-7.toml"
