@@ -37,8 +37,6 @@ from strew.api.handlers.transfers import TransferHandlers
 from strew.api.server.events import EventFeed
 from strew.api.server.gate import Gate, Guard, Handler
 from strew.api.server.server import application
-from strew.discovery.announce.protocol import FOLLOWS_MAX
-from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.protocol.publication import Publication
 from strew.security.access.tokens import Tokens
 from strew.settings.settings import Settings
@@ -91,9 +89,7 @@ class OriginStorage(Storage):
 
     def wanted_names(self, settings: Settings) -> tuple[str, ...]:
         """The followed patterns, and those by which a mirror of images gets their names."""
-        own, images = settings.follow, patterns_of(settings, self._peer)
-        fits = not images or len(own) + len(images) <= FOLLOWS_MAX
-        return (*(own if fits else FOLLOWS_ALL), *images)
+        return (*settings.follow, *patterns_of(settings, self._peer))
 
 
 class FleetService(NamedTuple):

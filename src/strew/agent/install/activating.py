@@ -137,6 +137,10 @@ class Activator:
             if not self._look(name, activation.artifact)[1]
         ]
 
+    def active(self) -> set[str]:
+        """The artifacts that are active, or will be once they are here."""
+        return {record.artifact for record in self._active.values()}
+
     def is_linked(self, artifact: ArtifactId, path: Path) -> bool:
         """Whether an installed version is active, also before the names are known again."""
         if artifact in self._linked.values():

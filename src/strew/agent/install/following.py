@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import heapq
 import math
+from collections import deque
 from collections.abc import Collection
 from pathlib import Path
 
@@ -58,10 +59,14 @@ from strew.tasks import in_thread
 
 CHECK_EVERY_S = 3.0
 """Interval of checks for deleted versions and links. Lower: they are restored sooner, but each
-check calls `lstat` on all versions."""
+check calls `lstat` on all active versions."""
 
 ALL_EVERY_S = 60.0
-"""How often all places are compared with the store's index although nothing has changed."""
+"""How often places are compared with the store's index although nothing has changed."""
+
+INACTIVE_AT_ONCE = 8
+"""Of the releases that are not active, each regular check looks at this many, in turn. Lower: a
+deleted one returns later; higher: a long history costs an idle node more."""
 
 INFORMED_WITHIN_S = 3.0
 """After a start the saved names may be outdated, so their refusal is not reported for this long."""
@@ -127,7 +132,10 @@ class Follower:
         self._open: set[str] = set()
         """Places that may lack what belongs there, or of which that was not reported."""
         self._all_s = -math.inf
-        """When all places were looked at last."""
+        """When places were last compared with the store's index."""
+        self._all_turns: deque[str] = deque()
+        self._files_turns: deque[str] = deque()
+        """The releases that the two regular checks have yet to look at in this round."""
         self._files_s = -math.inf
         """When the folder was last checked for deleted files."""
         self._hints: BoundedMap[ArtifactId, Obtain] = BoundedMap(HINTS_MAX)
@@ -251,6 +259,9 @@ class Follower:
         trusted."""
         self._since_s[artifact] = -math.inf
         self._all_s = -math.inf  # it may have lost its files just now
+        if self._activator is not None:
+            self._all_turns.appendleft(artifact)
+            self._files_turns.appendleft(artifact)
         await self.check()
         if not self.wants(artifact):
             self._since_s.pop(artifact, None)
@@ -351,12 +362,14 @@ class Follower:
             now = self._driver.now()
             if now - self._all_s >= ALL_EVERY_S:
                 self._all_s, self._files_s = now, -math.inf
-                self._open.update(self._wanted.by_place)
+                self._open.update(self._in_turn(self._all_turns))
             with_files = now - self._files_s >= CHECK_EVERY_S
             lost: set[ArtifactId] = set()
             if with_files:
                 self._files_s = now
-                lost.update(await in_thread(self._store.lost_places))
+                places = self._in_turn(self._files_turns)
+                among = None if self._activator is None else list(map(ArtifactId, places))
+                lost.update(await in_thread(self._store.lost_places, among))
                 self._open |= self._wanted.places_of(lost)
             missing = await self._look(lost, now)
             if self._activator is not None:
@@ -371,6 +384,16 @@ class Follower:
             if due := self._next_to_begin(due, now):
                 await self._begin(due)
             await self._owners.save()
+
+    def _in_turn(self, turns: deque[str]) -> Collection[str]:
+        """The places for a regular check: all that have an active version, and the next few of the
+        others. The place of a release is its artifact."""
+        if self._activator is None:
+            return self._wanted.by_place.keys()
+        if not turns:
+            turns.extend(self._wanted.by_place)
+        next_ones = [turns.popleft() for _ in range(min(INACTIVE_AT_ONCE, len(turns)))]
+        return self._activator.active().union(next_ones)
 
     def _update_tags(self) -> None:
         names = self._followed()

@@ -53,8 +53,9 @@ HOLDINGS_MAX = 1024
 WANTS_MAX = 64
 """Artifacts for which one announce can request peers. Nodes download only a few at a time."""
 
-FOLLOWS_MAX = 64
-"""Patterns that a node can follow. Each new publication is compared with all of them."""
+FOLLOWS_MAX = 64 + 2
+"""Patterns that a node can follow, and those of a mirror of images. Each new publication is
+compared with all of them."""
 
 PUBLICATIONS_MAX = 256
 """Publications in one response, about 80 kB. A node that lacks more announces again."""

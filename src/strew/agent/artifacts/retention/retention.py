@@ -30,7 +30,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Mapping
-from itertools import filterfalse
+from itertools import filterfalse, islice
 from typing import NamedTuple
 
 from msgspec import structs
@@ -69,7 +69,10 @@ CHECK_EVERY_S = 30.0
 
 RECENT_VERSIONS = 8
 """Of the artifacts that an origin keeps for their names, this many are looked at after each event.
-The older ones are looked at every CHECK_EVERY_S, and when they lose their names."""
+The older ones are looked at every CHECK_EVERY_S, and when they lose their names.
+
+Installed releases with a name are the follower's concern. This many of them are looked at every
+CHECK_EVERY_S, in turn, and each when it loses its name."""
 
 UNFINISHED_S = 3600.0
 """How long an incomplete download waits for the version that is to take its chunks. Lower: a
@@ -154,6 +157,8 @@ class Retention:
         self._settled: set[ArtifactId] = set()
         """The artifacts that checks leave out until `_settled_until_s`; see RECENT_VERSIONS."""
         self._settled_until_s = 0.0
+        self._releases: dict[ArtifactId, None] = {}
+        """The installed releases that stay settled beyond that, the next to be looked at first."""
         self._unsettled: set[ArtifactId] = set()
         self._unnamings = 0
         """NameIndex.unnamings at the last check."""
@@ -233,7 +238,7 @@ class Retention:
             await in_thread(reserve.make, self._settings.data_folder)
             seen_s = self._driver.now()
             if is_whole := seen_s >= self._settled_until_s or self._versions.is_limited:
-                self._settled, self._settled_until_s = set(), seen_s + CHECK_EVERY_S
+                await self._unsettle(seen_s)
             listed = await self._list_unsettled()
             listed = await self._count_versions(self._names.index(), listed)
             by_id = {stored.artifact: stored for stored in listed}
@@ -243,7 +248,7 @@ class Retention:
             partial = {stored.artifact for stored in listed if stored.state == "partial"}
             self._unfinished_s = {k: s for k, s in self._unfinished_s.items() if k in partial}
             if is_whole:
-                self._forget_transfers(by_id, seen_s)
+                self._forget_transfers(by_id.keys() | self._settled, seen_s)
             await self._end_overdue_pushes(by_id, seen_s)
             turns = LoopTurns()
             for stored in listed:
@@ -252,8 +257,28 @@ class Retention:
             own = [s for s in listed if s.pinned and (s.kind, s.state) == ("held", "complete")]
             older = (stored.artifact for stored in own[:-RECENT_VERSIONS])
             self._settled.update(filter(self._names.index().has_artifact, older))
+            self._settle_releases(listed)
             self._artifacts.readers.sweep(seen_s)
             self._deleter.withhold_replaced()
+
+    async def _unsettle(self, seen_s: float) -> None:
+        """Have the next check look at all artifacts, except most of the installed releases."""
+        due = (
+            self._releases if self._versions.is_limited else islice(self._releases, RECENT_VERSIONS)
+        )
+        for artifact in list(due):
+            del self._releases[artifact]
+        self._settled, self._settled_until_s = set(self._releases), seen_s + CHECK_EVERY_S
+        if self._settled:
+            self._unsettled = await in_thread(self._store.ids)
+
+    def _settle_releases(self, listed: Collection[StoredArtifact]) -> None:
+        """Leave the installed releases that have a name out of the next checks."""
+        for stored in listed if self._settings.layout == "releases" else ():
+            is_installed = (stored.kind, stored.state) == ("installed", "complete")
+            if is_installed and self._folder.wants(stored.artifact) and stored in self._named:
+                self._releases[stored.artifact] = None
+                self._settled.add(stored.artifact)
 
     async def _list_unsettled(self) -> list[StoredArtifact]:
         """The artifacts that a check looks at. Finding them does not look at the settled ones,
@@ -263,7 +288,12 @@ class Retention:
             self._unnamings = names.unnamings
             self._unsettled |= (unnamed := set(filterfalse(names.has_artifact, self._settled)))
             self._settled -= unnamed
-        self._unsettled |= await in_thread(self._store.take_saved)
+        saved = await in_thread(self._store.take_saved)
+        changed = {one for one in self._releases if one in saved or not self._folder.wants(one)}
+        for artifact in changed:
+            del self._releases[artifact]
+        self._settled -= changed
+        self._unsettled |= saved | changed
         among = self._unsettled - self._settled if self._settled else None
         listed = await in_thread(self._store.artifacts, among)
         self._unsettled = {stored.artifact for stored in listed}
