@@ -1,7 +1,6 @@
 """Disks that change what they keep, silently: with the times of the files as they were. No wrong
 chunk is accepted by others, and the damage is repaired."""
 
-import os
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from tests.support.machines import Fleet, Machine
 from tests.support.members import make_file
 from tests.support.processes import until
 from tests.support.promises import Measured
+from tests.support.rot import hide_write
 from tests.support.trees import same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -56,7 +56,7 @@ def rot(path: Path, manifest: Manifest, how: str) -> set[int]:
                     file.write(piece)
         else:
             file.truncate(SIZE_BYTES * 3 // 4)
-    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(path, status)
     return set(inspect(manifest, path).bad_chunks)
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.records import Command, Disturbance
+from tests.support.rot import hide_write
 from tests.virtual.disks import used_bytes
 from tests.virtual.machines import Machine
 
@@ -176,8 +177,8 @@ class Faults:
             fd, at = posix.open(path, os.O_RDWR), self._rng.randrange(path.stat().st_size)
             before = posix.stat(fd)
             posix.pwrite(fd, bytes([posix.pread(fd, 1, at)[0] ^ 1]), at)
-            posix.utime(fd, ns=(before.st_atime_ns, before.st_mtime_ns))
             posix.close(fd)
+            hide_write(path, before)
             self._fleet.reader.forget()
 
     def lose_data(self, machine: str) -> None:

@@ -1,6 +1,7 @@
 """Tickets in Python: `share`, `sharing`, and `get` of a ticket."""
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Iterator
@@ -24,11 +25,12 @@ from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
+from strew.errors import DiskError
 from strew.library.calls import Reporter
 from strew.node import Withdrawn
 from strew.settings.config import load
 from tests.library.conftest import WEIGHTS, write_model
-from tests.store.merges import picture, write
+from tests.store.merges import edit_unnoticed, picture, texts, write
 from tests.support.processes import environment
 
 LOCAL = "127.0.0.1"
@@ -59,6 +61,30 @@ def test_share_sharing_and_get() -> None:
     assert stages == {"reading"}
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(parse_ticket(ticket).addresses[0])
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_a_download_is_repeated_after_a_failed_deletion_or_an_unnoticed_edit(monkeypatch) -> None:
+    unlink = os.unlink
+
+    def refusing(path, **flags) -> None:
+        if path == "busy":
+            raise OSError(errno.EBUSY, "busy")
+        unlink(path, **flags)
+
+    source = write(Path("run"), {"a": "1", "busy": "2"})
+    with strew.share(source, listen=LOCAL) as ticket:
+        target = strew.get(ticket, "copy").path
+    (source / "busy").rename(source / "new")
+    with strew.share(source, listen=LOCAL) as ticket:
+        with monkeypatch.context() as patch, pytest.raises(DiskError, match="cannot delete"):
+            patch.setattr(os, "unlink", refusing)
+            strew.get(ticket, "copy")
+        assert texts(target) == {"a": "1", "busy": "2", "new": "2"}
+        assert texts(strew.get(ticket, "copy").path) == texts(source)
+        edit_unnoticed(target / "a", "X")
+        assert texts(strew.get(ticket, "copy").path) == texts(source)
 
 
 @pytest.mark.guard("invariant 14")

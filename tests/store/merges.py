@@ -44,7 +44,8 @@ def merge(
                 store.put(manifest.id, index, origin.read(manifest.id, index))
             if share == 1:
                 store.finish(manifest.id)
-                for index in range(manifest.chunk_count):  # it goes on serving
+                served = 0 if store.merged.failure else manifest.chunk_count
+                for index in range(served):  # it goes on serving
                     assert store.read(manifest.id, index) == origin.read(manifest.id, index)
             notes = "\n".join(store.notes(manifest.id))
             return Outcome(store.merged, notes, sum(map(manifest.length, missing)), bases, manifest)
@@ -57,6 +58,22 @@ def write(top: Path, files: dict[str, str | bytes]) -> Path:
         (top / path).parent.mkdir(parents=True, exist_ok=True)
         (top / path).write_bytes(content.encode() if isinstance(content, str) else content)
     return top
+
+
+def edit_unnoticed(file: Path, text: str) -> None:
+    """Write as many bytes as a file has, and set its time back."""
+    status = file.stat()
+    assert len(text) == status.st_size
+    file.write_text(text)
+    os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+    after_a_tick(file)
+
+
+def after_a_tick(file: Path) -> None:
+    """Give a file a later ctime than all that strew has written: the disk's clock may be coarse."""
+    status = file.stat()
+    while file.stat().st_ctime_ns <= status.st_ctime_ns:
+        os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def texts(top: Path) -> dict[str, str]:

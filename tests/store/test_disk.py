@@ -18,6 +18,7 @@ from tests.store.makers import (
     write_tree,
 )
 from tests.support.memory_store import MemoryStore
+from tests.support.rot import hide_write
 
 
 def test_one_target_at_a_time(store: DiskStore, manifest: Manifest, into: Path) -> None:
@@ -66,7 +67,7 @@ def test_a_repair_leaves_alone_what_another_process_fetches_to_the_same_place(
     fetch(store, origin, manifest, into / "file")
     before = (into / "file").stat()
     overwrite(into / "file", 0, b"rot")
-    os.utime(into / "file", ns=(before.st_atime_ns, before.st_mtime_ns))
+    hide_write(into / "file", before)
     other = DiskStore(tmp_path / "other")
     other.begin(manifest, into / "file")
     store.recheck(manifest.id, 0)

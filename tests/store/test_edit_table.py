@@ -22,6 +22,8 @@ from strew.errors import NotFoundError
 from strew.store.disk import DiskStore
 from strew.store.target.mark import ATTRIBUTE
 from tests.store.makers import KIB, fetch, noise, overwrite
+from tests.store.merges import after_a_tick
+from tests.support.rot import hide_write
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_flushes", "no_other_processes")]
 
@@ -55,9 +57,22 @@ def without_trace(damage: Edit) -> Edit:
     def edit(path: Path) -> None:
         status = path.stat()
         damage(path)
-        os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+        hide_write(path, status)
 
     return edit
+
+
+def chmod(path: Path) -> None:
+    path.chmod(0o600)
+    after_a_tick(path)
+
+
+def unnoticed(path: Path) -> None:
+    """As a program does that sets the time back."""
+    status = path.stat()
+    overwrite(path, 0, MINE)
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    after_a_tick(path)
 
 
 def link_instead(path: Path) -> None:
@@ -81,12 +96,13 @@ ACTIONS: dict[str, Edit] = {
     "nothing": lambda path: None,
     "found": lambda path: None,  # a user put the published content there
     "touch": touch,
-    "chmod": lambda path: path.chmod(0o600),
+    "chmod": chmod,
     "overwrite": lambda path: write(path, 0),
     "append": lambda path: write(path, path.stat().st_size),
     "replace": replace,
     "delete": Path.unlink,
     "rot": without_trace(lambda path: overwrite(path, 0, b"rot")),
+    "unnoticed": unnoticed,
     "cut off": without_trace(lambda path: os.truncate(path, 10)),
     "link instead": link_instead,
     "folder instead": add_folder,
@@ -101,7 +117,7 @@ ADDITIONS: dict[str, Edit] = {
 
 EDITS = [
     *((action, path) for path in ("app", "app/same") for action in ACTIONS),
-    *((action, "app/sub/changed") for action in ("touch", "overwrite", "cut off")),
+    *((action, "app/sub/changed") for action in ("touch", "overwrite", "unnoticed", "cut off")),
     *((action, "app/sub/hard") for action in ("overwrite", "replace")),
     *((action, "app/link") for action in ("link instead", "replace")),
     *((action, "app/own") for action in ADDITIONS),

@@ -15,6 +15,7 @@ from strew.store.disk import DiskStore
 from strew.store.ingest import scanning
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from tests.store.makers import fetched
+from tests.support.rot import hide_write
 from tests.support.trees import same_bytes
 
 TIMES = KeptAttributes(times=True, any_name=True)
@@ -214,9 +215,10 @@ def test_one_time_for_all_files_tells_neither_whose_they_are_nor_that_they_are_r
 
     try:
         first = fetch()
+        status = (app / "rots").stat()
         with (app / "rots").open("r+b") as file:
             file.write(b"ROTS")
-        os.utime(app / "rots", ns=(when, when))
+        hide_write(app / "rots", status)
         assert node.verify(first), "the chunk is wrong"
         for index in list(node.begin(node.manifest(first), None).missing()):
             node.put(first, index, origin.read(first, index))

@@ -120,7 +120,7 @@ def inspect(manifest: Manifest, path: Path, on_progress: ProgressCallback | None
             if on_progress is not None and done_bytes - reported_bytes >= _PROGRESS_STEP_BYTES:
                 reported_bytes = done_bytes
                 on_progress(done_bytes, manifest.size_bytes)
-        differences = shape.discrepancies(placement, manifest)
+        differences = shape.discrepancies(placement, manifest, is_exact=True)
     finally:
         placement.close_files()
     bad_bytes = sum(manifest.lengths[index] for index in bad)

@@ -3,7 +3,6 @@
 import ast
 import asyncio
 import json
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,6 +23,7 @@ from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
+from tests.support.rot import hide_write
 
 pytestmark = pytest.mark.virtual
 
@@ -176,7 +176,7 @@ def rot(path: Path) -> bytes:
     rotten = b"?" + path.read_bytes()[1:]
     with path.open("r+b") as file:
         file.write(rotten)
-    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(path, status)
     return rotten
 
 

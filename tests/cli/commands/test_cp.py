@@ -18,6 +18,7 @@ from tests.packing.contents import program, rebuilt
 from tests.support import forks
 from tests.support.machines import Fleet
 from tests.support.processes import Done, Running, call, environment, run, until
+from tests.support.rot import hide_write
 
 WEIGHTS = random.Random(1).randbytes(2 << 20)
 
@@ -416,12 +417,12 @@ def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts)
 
 
 @pytest.mark.slow
-def test_only_checksum_finds_an_edit_that_keeps_the_time(hosts: Hosts) -> None:
+def test_only_checksum_finds_the_damage_of_a_disk(hosts: Hosts) -> None:
     (hosts.folder / "m/large").write_bytes(random.Random(2).randbytes(4 << 20))
     assert "kept the digests of m in" in hosts.cp("m", "a:").err
     status = (notes := hosts.folder / "hosts/a/m/sub/notes").stat()
     notes.write_text("TEXT")
-    os.utime(notes, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(notes, status)
     assert hosts.cp("m", "a:").code == 0 and notes.read_text() == "TEXT"
     verified = run("verify", "hosts/a/m", "--json", env=hosts.env, cwd=hosts.folder)
     assert verified.code == IntegrityError.exit_code

@@ -169,7 +169,7 @@ def test_a_host_that_may_not_set_owners_fails(hosts: Hosts) -> None:
     hosts.without_forks()
     weak = f"{program('setpriv')} --bounding-set -chown strew"
     done = hosts.cp("m", "a:", "--keep-owners", "--remote-strew", weak)
-    assert done.code == 8 and "refuses their owners or attributes" in done.err
+    assert done.code == 8 and "cannot set the owners of" in done.err
     assert (hosts.folder / "hosts/a/m/w.bin").stat().st_mode & 0o7777 == 0o755
 
 

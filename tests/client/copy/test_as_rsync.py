@@ -36,7 +36,7 @@ class Differences:
     flags: list[str]
 
     def obstacles(self, by_rsync: dict[str, Entry]) -> set[str]:
-        """Return the paths for which strew may refuse the whole copy."""
+        """Return the paths for which strew may fail."""
         deletes, found = "--delete" in self.flags, set()
         folders = {path for path, entry in self.host.items() if entry.kind == "folder"}
         foreign = {path for path in folders if self.host[path].owner != USER}
@@ -113,6 +113,21 @@ def _mismatches(found: dict[str, Entry], wanted: dict[str, Entry], by: str) -> l
         for path in found.keys() & wanted.keys()
         for field, ours, theirs in zip(Entry._fields, found[path], wanted[path], strict=True)
         if ours != theirs
+    ]
+
+
+def _lacking(
+    found: dict[str, Entry], by_rsync: dict[str, Entry], sent: dict[str, Entry], obstacles: set[str]
+) -> list[tuple]:
+    """The content that rsync has brought in spite of the obstacles, and strew has not."""
+    return [
+        (path, "has not arrived, unlike with rsync")
+        for path, new in sent.items()
+        if new.kind == "file" and path in by_rsync and by_rsync[path].content == new.content
+        if path not in found or found[path].content != new.content
+        if not any(
+            f"{name}/".startswith(f"{top}/") for top in obstacles for name in (path, *new.names)
+        )
     ]
 
 
@@ -204,7 +219,11 @@ class Trial:
         if ours.returncode:
             obstacles, untouched = intended.obstacles(kept), before.keys()
             self.story.append(f"  refused, with the obstacles {sorted(obstacles)!a}")
-            faults += _mismatches(found, before, "before the refusal")
+            if "all else is up to date" in ours.stderr:
+                untouched = {}
+                faults += _lacking(found, kept, sent, obstacles)
+            else:
+                faults += _mismatches(found, before, "before the refusal")
             if not obstacles or "Traceback" in ours.stderr:
                 faults.append(("m", "was not copied"))
         else:

@@ -20,6 +20,7 @@ from tests.store.makers import (
     write_tree,
 )
 from tests.support.memory_store import MemoryStore
+from tests.support.rot import hide_write
 
 
 def test_an_edited_file_is_no_longer_served_where_it_changed(
@@ -73,7 +74,7 @@ def test_rot_without_a_trace_is_found_by_verify_and_repaired(
     fetch(store, origin, manifest, into / "tree")
     before = (into / "tree/big").stat()
     overwrite(into / "tree/big", 300 * KIB, b"rot")
-    os.utime(into / "tree/big", ns=(before.st_atime_ns, before.st_mtime_ns))
+    hide_write(into / "tree/big", before)
     progress: list[tuple[int, int]] = []
     bad = store.verify(manifest.id, lambda done, size: progress.append((done, size)))
     assert len(bad) == 1
@@ -108,6 +109,8 @@ def test_lost_files_modes_and_links_come_back(
     (root / "big.before-strew").unlink()
     assert (root / "link.before-strew").read_text() == "no link"
     (root / "link.before-strew").unlink()
+    (root / "bin/run.before-strew").unlink(missing_ok=True)  # its only chunk could not clear it
+    (source / "bin/run").chmod(0o700)  # only the owner gets back what a user has taken
     assert portrait(root) == portrait(source)
 
 

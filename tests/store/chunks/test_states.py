@@ -57,7 +57,9 @@ def test_a_file_that_is_placed_but_not_recorded_is_not_overwritten_after_an_edit
 ) -> None:
     store.begin(manifest, into / "file")
     copy_chunks(origin, store, manifest)
-    failing = mock.patch.object(installing, "sync_folder", side_effect=OSError(errno.EIO, "broken"))
+    failing = mock.patch.object(
+        installing, "flush_folder", side_effect=OSError(errno.EIO, "broken")
+    )
     with failing, pytest.raises(DiskError):
         store.finish(manifest.id)
     overwrite(into / "file", 0, b"mine")

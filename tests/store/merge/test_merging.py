@@ -19,11 +19,13 @@ from strew.store.merge import merging
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact, mark_at
-from tests.store.merges import merge, picture, texts, write
+from tests.store.merges import after_a_tick, edit_unnoticed, merge, picture, texts, write
 
 pytestmark = pytest.mark.usefixtures("no_flushes")
 
 MIB = 1 << 20
+
+ARCHIVE = {"times": True, "deletes": "none", "owners": "permitted", "is_archive": True}
 
 
 @pytest.fixture
@@ -61,12 +63,86 @@ def test_a_folder_of_the_user_keeps_its_other_files(source: Path, target: Path) 
     assert (target / "sub/b").stat().st_nlink == 1 and not done.merged.in_one_step
 
 
-def test_a_private_folder_is_not_opened_unnoticed(source: Path, target: Path) -> None:
+def modes(top: Path, *paths: str) -> list[int]:
+    return [(top / path).stat().st_mode & 0o777 for path in paths]
+
+
+def chmod(top: Path, given: dict[str, int]) -> None:
+    for path, mode in given.items():
+        (top / path).chmod(mode)
+        after_a_tick(top / path)
+
+
+@pytest.mark.guard("leak")
+def test_only_an_archive_opens_a_private_folder_and_says_so(source: Path, target: Path) -> None:
     source.chmod(0o755)
-    for folder in (target, home := target.with_name("home")):
-        write(folder, {"secret": "mine"}).chmod(0o700)
-    assert merge(source, home).notes == "" and home.stat().st_mode & 0o777 == 0o700
-    assert "was opened to other users" in merge(source, target).notes
+    write(target, {"secret": "mine"}).chmod(0o700)
+    assert merge(source, target).notes == "" and modes(target, ".") == [0o700]
+    assert "was opened to other users" in merge(source, target, **ARCHIVE).notes
+
+
+@pytest.mark.guard("leak")
+@pytest.mark.parametrize("deletes", ["own", "all"])
+def test_a_mode_is_set_only_if_that_of_the_source_has_changed(source, target, deletes) -> None:
+    paths = (".", "sub", "a", "sub/b", "c")
+    chmod(
+        write(source, {"c": "3"}),
+        dict(zip(paths, (0o755, 0o755, 0o644, 0o644, 0o600), strict=True)),
+    )
+    merge(source, target)
+    chmod(target, {".": 0o700, "sub": 0o750, "a": 0o600, "sub/b": 0o664})
+    for text in ("2", "new"):
+        done = merge(write(source, {"a": text, "sub/b": text}), target, deletes=deletes)
+        assert modes(target, *paths) == [0o700, 0o750, 0o600, 0o664, 0o600] and not done.notes
+    chmod(source, dict(zip(paths, (0o775, 0o700, 0o755, 0o640, 0o644), strict=True)))
+    for _ in range(2):
+        merge(source, target, deletes=deletes)
+        assert modes(target, *paths) == [0o700, 0o700, 0o700, 0o640, 0o644]
+
+
+@pytest.mark.guard("leak")
+def test_a_single_file_keeps_its_stricter_mode(source: Path, target: Path) -> None:
+    chmod(source, {"a": 0o644})
+    merge(source / "a", target)
+    chmod(target, {".": 0o600})
+    merge(write(source, {"a": "new"}) / "a", target)
+    assert (target.read_text(), modes(target, ".")) == ("new", [0o600])
+
+
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("keeps_manifest", [False, True])
+@pytest.mark.parametrize("new", ["1", "longer"])
+@pytest.mark.parametrize("path", ["", "a"])
+def test_an_edit_with_the_same_size_and_time_is_kept(source, target, keeps_manifest, new, path):
+    merge(source / path, target, keeps_manifest=keeps_manifest)
+    edit_unnoticed(file := target if path else target / "a", "X")
+    merge(write(source, {"a": new}) / path, target, keeps_manifest=keeps_manifest)
+    assert file.read_text() == new
+    assert list(texts(target.parent / ".before-strew").values()) == ["X"]
+
+
+def test_files_with_other_inodes_are_judged_by_their_content(source: Path, target: Path) -> None:
+    merge(source, target)
+    for path in ("a", "sub/b"):
+        shutil.copy2(target / path, target / "new").rename(target / path)
+    merge(write(source, {"a": "new"}), target)
+    merge(write(source, {"sub/b": "new"}), target)
+    assert os.listdir(target.parent) == ["m"]
+
+
+@pytest.mark.parametrize("flags", [{}, ARCHIVE])
+def test_targets_inside_each_other_keep_nothing_aside(source: Path, target: Path, flags) -> None:
+    for number, path in enumerate(("", "sub", "", "sub/b", "sub", "sub/b", ""), 1):
+        write(source, {"sub/b": "x" * number})
+        assert merge(source / path, target / path, **flags).notes == ""
+    assert not list(target.parent.rglob(".before-strew"))
+
+
+def test_an_archive_overwrites_what_rsync_overwrites(source: Path, target: Path) -> None:
+    write(target, {"a": "by rsync", "sub": "a file", "log": "mine"})
+    assert merge(source, target, **ARCHIVE).notes == ""
+    assert merge(source, write(target, {"a": "by git"}), **ARCHIVE).merged.replaced_files == 1
+    assert texts(target) == {**texts(source), "log": "mine"} and os.listdir(target.parent) == ["m"]
 
 
 def test_a_file_that_was_there_already_never_becomes_strews(source: Path, target: Path) -> None:
@@ -163,15 +239,8 @@ def test_a_name_deletes_the_unedited_files_of_its_earlier_versions(source, targe
 @pytest.mark.parametrize("new", ["b", "a/b"])
 def test_a_name_keeps_an_edit_with_the_old_time(source, target, keeps_manifest, new) -> None:
     merge(version(source, "a"), target, name_digest="model", keeps_manifest=keeps_manifest)
-    file = target / "a"
-    times = (file.stat().st_mtime_ns,) * 2
-    file.write_text("X")
-    os.utime(file, ns=times)
-    while file.stat().st_ctime_ns <= target.stat().st_ctime_ns:  # the disk's clock is coarse
-        os.utime(file, ns=times)
-    if keeps_manifest:
-        write(target, {"log": "mine"})
-    merge(version(source, new), target, name_digest="model")
+    edit_unnoticed(target / "a", "X")
+    merge(version(source, new), write(target, {"log": "mine"}), name_digest="model")
     assert kept(target) == {"a": "X"}
 
 
@@ -327,7 +396,7 @@ def test_an_edit_with_the_published_time_is_not_lost(source: Path, target: Path)
         os.utime(target / name, ns=(time_ns, time_ns))
     (source / "c").unlink()
     merge(write(source, {"a": "new"}), target, times=True)
-    assert kept(target) == {"a": "X"} and texts(target)["c"] == "X"
+    assert kept(target) == {"a": "X", "c": "X"}
 
 
 def test_delete_keeps_nothing_of_an_edited_file(source: Path, target: Path) -> None:
@@ -621,7 +690,7 @@ def test_one_change_in_a_run_of_unchanged_files_is_found(source, target, times, 
     merge(write(source, {f"run/{n}": str(n) for n in range(9)}), target, times=times)
     assert mark_at(str(target)).record.runs
     change({"source": source, "target": target}[side] / "run/5")
-    merge(source, target, times=times, deletes="all")
+    merge(source, target, times=times, deletes="all", owners="permitted")
     assert picture(target, times=times) == picture(source, times=times)
 
 
@@ -631,7 +700,7 @@ def test_an_archive_keeps_a_file_of_the_same_second_as_rsync_does(
 ) -> None:
     os.utime(source / "a", (0, 1000.25))
     os.utime(write(target, {"a": "X"}) / "a", (0, 1000.75))
-    merge(source, target, times=True, deletes="all", owners="permitted")
+    merge(source, target, **ARCHIVE | {"deletes": "all"})
     assert kept(target) == {"a": "X"}
 
 
@@ -639,9 +708,71 @@ def test_an_error_names_the_path_that_cannot_be_changed(
     source: Path, target: Path, monkeypatch
 ) -> None:
     def refuse(*_: object) -> None:
-        raise OSError(errno.EPERM, "immutable")
+        raise OSError(errno.EIO, "failing")
 
     write(target, {"a": "1", "sub/log": "mine"})
     monkeypatch.setattr(merging, "rename_between", refuse)
     with pytest.raises(DiskError, match="host/m/sub/b'"):
         merge(source, target)
+
+
+def refuse_for(monkeypatch, call: str, name: str, code: int) -> None:
+    real = getattr(os, call)
+
+    def refusing(path, *more, **flags):
+        if path == name:
+            raise OSError(code, os.strerror(code))
+        return real(path, *more, **flags)
+
+    monkeypatch.setattr(os, call, refusing)
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("deletes", ["own", "all"])
+@pytest.mark.parametrize("call", ["unlink", "rename"])
+def test_a_path_that_refuses_is_reported_after_the_rest(source, target, monkeypatch, deletes, call):
+    merge(version(source, "busy", "y"), target, name_digest="m")
+    version(source, "z")
+    write(source, {"busy": "new!"} if call == "rename" else {})
+    with monkeypatch.context() as patch:
+        refuse_for(patch, call, "busy", errno.EBUSY)
+        done = merge(source, target, name_digest="m", deletes=deletes).merged
+    assert texts(target) == {"busy": "busy", "z": "z"} and "/m/busy': Device or" in done.failure
+    assert (done.added_files, done.replaced_files, done.deleted_files) == (1, 0, 1)
+    assert not merge(source, target, name_digest="m", deletes=deletes).merged.failure
+    assert texts(target) == texts(source)
+
+
+def test_delete_leaves_what_nfs_holds_open_and_names_folders_that_stay(source, target) -> None:
+    staying = {".nfs000000000000001e00000005": "1", "old/deep/x.out": "2"}
+    write(target, {**staying, ".nfsrc": "3", "old/y": "4"})
+    done = merge(source, target, deletes="all", selection=Selection.of(None, "*.out"))
+    assert texts(target) == texts(source) | staying and not done.merged.failure
+    assert done.notes.startswith("--delete leaves 'old': ")
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("is_there", [False, True])
+@pytest.mark.parametrize("dangles", [False, True])
+def test_links_on_a_disk_that_gives_their_time_to_their_files(
+    source, target, monkeypatch, is_there, dangles
+) -> None:
+    """sshfs does that, and fails while the file is missing."""
+    utime = os.utime
+
+    def following(path, *more, **flags):
+        if str(path).startswith("/proc/self/fd/"):
+            path = os.readlink(path)
+        utime(path, *more, **flags)
+
+    os.utime(source / "a", (1000, 1000))
+    if is_there:
+        merge(source, target, **ARCHIVE)
+    (source / "0").symlink_to("1")
+    (source / "1").symlink_to("missing" if dangles else "a")
+    for link in "01":
+        os.utime(source / link, (1000, 1000), follow_symlinks=False)
+    monkeypatch.setattr(os, "utime", following)
+    failure = merge(source, target, **ARCHIVE).merged.failure
+    assert picture(target) == picture(source) and (target / "a").stat().st_mtime == 1000
+    assert "cannot set the times of" in failure if dangles else not failure

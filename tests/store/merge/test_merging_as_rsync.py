@@ -76,9 +76,8 @@ def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) 
         subprocess.run(["cp", "-a", ours, theirs], check=True)
         before, has_worked = picture(ours), rsync(source, theirs, *flags)
         try:
-            merge(
-                source, ours, times=times, deletes=deletes, selection=Selection.of(None, excluded)
-            )
+            rules = {"deletes": deletes, "selection": Selection.of(None, excluded)}
+            merge(source, ours, times=times, owners="permitted", **rules)
         except UsageError:
             assert not has_worked and picture(ours) == before
             continue

@@ -100,24 +100,47 @@ def test_read_only_folders_are_updated_and_stay_so(top: Path, added: dict[str, s
     assert as_user(OWNER, work) == 0 and os.listdir(target.parent) == ["m"]
 
 
-def test_what_belongs_to_another_user_is_refused_before_any_change(top: Path) -> None:
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("mode", [0o755, 0o700])
+def test_what_belongs_to_another_user_is_reported_after_the_rest(top: Path, mode: int) -> None:
     os.chown(write(top / "srv/m/sub", {"b": "theirs"}), OTHER, OTHER)
+    (top / "srv/m/sub").chmod(mode)
     write(top / "srv/tmp", {"a": "theirs"}).chmod(0o1777)
     (top / "srv/m/lost").mkdir(0o700)
     (top / "srv/link").symlink_to("m")
     os.lchown(top / "srv/link", OTHER, OTHER)
 
     def work() -> None:
-        with pytest.raises(DiskError, match="belongs to another user"):
+        done = merge(top / "s/m", top / "srv/m").merged
+        assert done.failure.endswith("/m/sub': this user may not write to it")
+        assert (done.added_files, done.replaced_files) == (1, 0)
+        with pytest.raises(DiskError, match="/m/sub': this user may not write"):
             merge(top / "s/m", top / "srv/m")
-        with pytest.raises(DiskError, match="/tmp/a': it belongs to another user"):
-            merge(top / "s/m", top / "srv/tmp")
-        with pytest.raises(DiskError, match="/lost': this user may not read it"):
-            merge(top / "s/m", top / "srv/m", deletes="all")
+        done = merge(top / "s/m", top / "srv/tmp").merged
+        assert done.failure.endswith("/tmp/a': it belongs to another user")
+        done = merge(write(top / "s/m", {"a": "new"}), top / "srv/m", deletes="all").merged
+        assert "/lost': this user may not read it" in done.failure
         with pytest.raises(UsageError, match="another user's link"):
             merge(top / "s/m", top / "srv/link")
 
-    assert as_user(OWNER, work) == 0 and sorted(os.listdir(top / "srv/m")) == ["lost", "sub"]
+    assert as_user(OWNER, work) == 0
+    assert texts(top / "srv/m") == {"a": "new", "sub/b": "theirs"}
+    assert texts(top / "srv/tmp") == {"a": "theirs", "sub/b": "2"}
+
+
+@pytest.mark.parametrize(("source", "target"), [("m", "drop/m"), ("m", "drop"), ("m/a", "drop/a")])
+def test_a_folder_that_is_writable_but_cannot_be_read(top: Path, source: str, target: str) -> None:
+    write(top / "drop", {}).chmod(0o1733)
+
+    def work() -> None:
+        for text in ("2", "new", "new"):
+            write(top / "s/m", {"a": text})
+            done = merge(top / "s" / source, top / target)
+            assert (done.notes, done.merged.failure) == ("", "")
+
+    assert as_user(OWNER, work) == 0
+    assert next((top / "drop").rglob("a")).read_text() == "new"
+    assert not list(top.rglob("*.part")) and not list(top.rglob(".before-strew"))
 
 
 def test_an_update_without_room_says_how_to_go_on(top: Path, mount: Callable[..., None]) -> None:

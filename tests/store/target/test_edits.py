@@ -24,6 +24,7 @@ from tests.store.makers import (
     write_tree,
 )
 from tests.support.memory_store import MemoryStore
+from tests.support.rot import hide_write
 
 pytestmark = pytest.mark.usefixtures("no_flushes")
 
@@ -161,7 +162,7 @@ def test_a_repair_that_goes_on_keeps_no_copy_of_its_own_work(
     status = file.stat()
     overwrite(file, 0, b"rot")
     overwrite(file, 500 * 1024, b"rot")
-    os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(file, status)
     first, *others = store.verify(manifest.id)
     assert others
     store.begin(manifest, file)
@@ -420,7 +421,7 @@ def test_an_interrupted_repair_is_no_edit(
     else:
         overwrite(app / path, 0, b"rot")
         overwrite(app / path, 190_000, b"rot")
-    os.utime(app / path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(app / path, status)
     if damage == "gone":
         (app / path).unlink()
     assert len(store.verify(manifest.id)) > 1

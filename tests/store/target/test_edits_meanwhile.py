@@ -18,6 +18,7 @@ from strew.store.target import parts, shape, swap
 from strew.store.target.changes import Changes, Ownership
 from tests.store.makers import KIB, copy_chunks, fetch, noise, overwrite, portrait
 from tests.support.memory_store import MemoryStore
+from tests.support.rot import hide_write
 
 
 @pytest.fixture
@@ -153,7 +154,7 @@ def test_a_file_during_its_repair(
     app = fetch(store, origin, manifest, into / "app")
     status = (app / "large").stat()
     overwrite(app / "large", 0, b"rot")
-    os.utime(app / "large", ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(app / "large", status)
     assert store.verify(manifest.id)
     store.begin(manifest, app)
     overwrite(app / "large", 500 * KIB, b"mine")
@@ -196,7 +197,7 @@ def test_a_file_while_its_repair_writes_to_it(
     file = fetch(store, origin, manifest, into / "file")
     status = file.stat()
     overwrite(file, 0, b"rot")
-    os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+    hide_write(file, status)
     assert store.verify(manifest.id)
     store.begin(manifest, file)
     once_before(monkeypatch, os, "pwrite", lambda: overwrite(file, 500 * KIB, b"mine"))

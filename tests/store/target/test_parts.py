@@ -118,6 +118,7 @@ def test_the_old_version_in_the_part_is_not_mistaken_for_it(
     os.rename(part, into / "moved")
     os.rename(into / "app", part)
     os.rename(into / "moved", into / "app")
+    shutil.copymode(source, into / "app")
     second = DiskStore(tmp_path / "store")
     background_jobs = []
     monkeypatch.setattr(Deletion, "later", background_jobs.append)

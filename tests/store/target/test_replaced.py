@@ -113,7 +113,7 @@ def test_after_a_failed_update_it_does_not_count_as_installed(
 ):
     fetch(store, origin, versions[0], into / "app")
     with monkeypatch.context() as patch, pytest.raises(DiskError):
-        patch.setattr(installing, "sync_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
+        patch.setattr(installing, "flush_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
         update(store, origin, versions[1], into / "app")
     assert store.find(versions[0].id) is None
 
@@ -123,7 +123,7 @@ def test_it_is_judged_by_its_files_if_the_index_fails_too(
 ):
     fetch(store, origin, versions[0], into / "app")
     with monkeypatch.context() as patch, pytest.raises(DiskError):
-        patch.setattr(installing, "sync_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
+        patch.setattr(installing, "flush_folder", mock.Mock(side_effect=OSError(errno.EIO, "")))
         patch.setattr(catalogue.Catalogue, "forget", mock.Mock(side_effect=DiskError("")))
         update(store, origin, versions[1], into / "app")
     assert store.verify(versions[0].id)
@@ -178,7 +178,7 @@ def test_any_version_can_follow_an_update_that_ended_after_its_swap(
     store, target = DiskStore(tmp_path / "data"), into / "app"
     fetch(store, origin, versions[0], target)
     with monkeypatch.context() as patch, pytest.raises((DiskError, Killed)):
-        patch.setattr(installing, "sync_folder", mock.Mock(side_effect=error))
+        patch.setattr(installing, "flush_folder", mock.Mock(side_effect=error))
         update(store, origin, versions[1], target)
     if isinstance(error, Killed):
         store.close()

@@ -183,7 +183,7 @@ def failing(times: int, number: int, real: Callable[..., object]) -> Callable[..
 @pytest.mark.parametrize("times", [1, 3])
 @pytest.mark.parametrize(
     ("module", "name"),
-    [(installing, "sync_folder"), (swap, "exchange_at_once"), (swap, "take_place")],
+    [(installing, "flush_folder"), (swap, "exchange_at_once"), (swap, "take_place")],
 )
 def test_after_an_error_it_goes_on_from_where_it_was(
     store: DiskStore,

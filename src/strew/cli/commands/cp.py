@@ -42,11 +42,10 @@ app = command_app(
     "Copy a file or a folder into a folder on many hosts, in about the time of one copy.\n\n"
     "It needs only ssh: it brings strew along, and the hosts pass the chunks on to each other, "
     "encrypted. The exit code is 8 if some hosts fail.\n\n"
-    "Other files in the folder stay, and one of yours that is replaced is kept in .before-strew. "
-    "Another run sends only what has changed. What has left the source is kept aside in "
-    ".before-strew too, unless you give -a or --delete. For that, hosts keep a hidden list "
-    "beside a large folder, and the parts of an interrupted copy. 'strew gc' lists what this "
-    "machine keeps.\n\n"
+    "Other files in the folder stay. Another run sends only what has changed. Without -a and "
+    "--delete, a file of yours that is replaced is kept in .before-strew, and so is what has left "
+    "the source. For that, hosts keep a hidden list beside a large folder, and the parts of an "
+    "interrupted copy. 'strew gc' lists what this machine keeps.\n\n"
     "Inside a Slurm job, :FOLDER without hosts means all hosts of the job, by srun.",
 )
 
@@ -69,8 +68,8 @@ _EXACT = Parameter(
 )
 _ARCHIVE = Parameter(
     name=["--archive", "-a"],
-    help="Leave on the hosts what rsync -a leaves: keep times and groups, and owners as root, and "
-    "remove nothing without --delete.",
+    help="Leave on the hosts what rsync -a leaves: keep modes, times and groups, and owners as "
+    "root, overwrite edits, and remove nothing without --delete.",
     negative="",
     show_default=False,
 )

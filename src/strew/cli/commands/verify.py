@@ -57,7 +57,7 @@ from strew.protocol.publication import Publication, Signature
 from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
-from strew.store.merge.rules import MergeRules
+from strew.store.merge.rules import MergeRules, failure_of
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.target.mark import MarkedArtifact, followed
 
@@ -299,6 +299,8 @@ async def _repair(
             pass
     for note in outcome.notes:
         out.warn(note)
+    if outcome.merged and outcome.merged.failure:
+        raise failure_of(outcome.merged.failure)
     sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)
     out.line(f"repaired: {sent} downloaded")
     return {"repaired": True, "fetched_bytes": outcome.fetched_bytes}

@@ -13,6 +13,7 @@ from strew.client.get.downloaded import Downloaded
 from strew.client.output.listener import TransferState
 from strew.client.output.text import counted, first_few
 from strew.errors import StrewError
+from strew.store.merge.rules import failure_of
 
 HOSTS_NAMED: Final = 5
 
@@ -74,6 +75,9 @@ class Host(Awaited):
         """Note that the host is done, or has failed."""
         self.after_s = after_s
         self.has_arrived.set()
+        if isinstance(result, Downloaded) and result.merged and result.merged.failure:
+            self.notes += result.notes
+            result = failure_of(result.merged.failure)
         if isinstance(result, StrewError):
             self.has_failed, self.code = True, result.code
             self.why, self.remedy = result.message, result.hint

@@ -137,7 +137,7 @@ def _link(held: HeldVersion, installed: OnDisk) -> bool:
 
 async def _download(held: HeldVersion, found: Found, settings: Settings, out: Listener) -> None:
     output = str(held.working_copy)
-    rules = MergeRules(deletes="all", reads_all=True)  # the folder is strew's own
+    rules = MergeRules(deletes="all", reads_all=True, is_private=True)
     request = Get(reference=found.artifact, output=output, replace=True, rules=rules)
     async with getting_unless_recorded(request, settings, out):
         mark = await in_thread(mark_at, output)

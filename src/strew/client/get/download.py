@@ -75,8 +75,8 @@ async def locked(job: Job, out: Listener) -> AsyncIterator[LockedJob]:
 
 
 async def find_installed(job: Job, survey: ChunkSurvey) -> None:
-    """Give a survey the manifest with which files are compared before a name deletes them."""
-    if job.rules.name_digest and survey.installed is None and survey.manifest.is_tree:
+    """Give a survey the manifest with which files are compared if they may have been edited."""
+    if survey.installed is None and survey.mark:
         data = job.method.access.settings.data
         survey.installed = await in_thread(marked_manifest, data, survey.mark)
 
@@ -121,7 +121,7 @@ async def download_locked(ready: LockedJob, out: Listener) -> AsyncIterator[Down
                 assert transfer.manifest is not None
                 merged = store.merged if isinstance(store, MergingStore) else Merged()
                 outcome = _outcome(method, transfer, store.notes(transfer.artifact), merged)
-                if at is not None:
+                if at is not None and not merged.failure:
                     whole = method.published(transfer.manifest)
                     await job.bookkeeping.record(
                         settings.data, transfer.manifest, outcome.path, whole

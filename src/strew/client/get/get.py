@@ -28,7 +28,7 @@ from strew.content.reference import Link, Name, is_ticket, parse_reference
 from strew.content.selection import EVERYTHING
 from strew.errors import UsageError
 from strew.settings.settings import Settings
-from strew.store.merge.rules import MergeRules
+from strew.store.merge.rules import MergeRules, failure_of
 from strew.store.merge.target_paths import without_new_folders
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
@@ -60,7 +60,12 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
         if path := method.source_at_target:
             yield Got(Downloaded.already_at(path, method.manifest), method.found.shown)
         else:
-            yield await running.enter_async_context(getting_by(method, request, out))
+            got = await running.enter_async_context(getting_by(method, request, out))
+            if (merged := got.outcome.merged) is not None and merged.failure:
+                for note in got.outcome.notes:
+                    out.warn(note)
+                raise failure_of(merged.failure)
+            yield got
 
 
 @asynccontextmanager

@@ -90,15 +90,18 @@ async def _recorded(job: Job) -> Downloaded | None:
     method = job.method
     if job.rules.owners != "none":  # the record does not tell whether they were given
         return None
-    outcome = await recorded_at(job.target, method.manifest, method.access.settings.data)
+    data = method.access.settings.data
+    outcome = await recorded_at(job.target, method.manifest, data, is_private=job.rules.is_private)
     artifact = method.published(method.manifest).id
     return msgspec.structs.replace(outcome, artifact=artifact) if outcome else None
 
 
 async def recorded_at(
-    target: Path | None, manifest: Manifest, data: Path | None
+    target: Path | None, manifest: Manifest, data: Path | None, *, is_private: bool = False
 ) -> Downloaded | None:
     """Return the result of an earlier download whose files are unchanged."""
-    if target is None or not await in_thread(is_downloaded, data, manifest, target):
+    if target is None or not await in_thread(
+        is_downloaded, data, manifest, target, checks_ctimes=not is_private
+    ):
         return None
     return Downloaded.already_at(installed_path(target), manifest)

@@ -125,11 +125,14 @@ def downloaded_file(data: Path | None, manifest: Manifest, entry_index: int) -> 
     return None
 
 
-def is_downloaded(data: Path | None, manifest: Manifest, target: Path) -> bool:
-    """Whether an earlier download is at a target, complete and unchanged. No file is read."""
+def is_downloaded(
+    data: Path | None, manifest: Manifest, target: Path, *, checks_ctimes: bool = False
+) -> bool:
+    """Whether an earlier download is at a target, complete and unchanged. No file is read. The
+    ctimes show an edit whose time was set back, but also each new hard link."""
     root = installed_path(target)
     return any(
-        is_unchanged(manifest, root, mark)
+        is_unchanged(manifest, root, mark, checks_ctimes=checks_ctimes)
         for folder in _folders_of(data, manifest.id)
         for _, mark in _marks(folder, root)
     )
@@ -141,7 +144,7 @@ def installed_path(target: Path) -> str:
     return os.path.join(os.path.realpath(target.parent), target.name)
 
 
-def is_unchanged(manifest: Manifest, root: str, mark: Mark) -> bool:
+def is_unchanged(manifest: Manifest, root: str, mark: Mark, *, checks_ctimes: bool = False) -> bool:
     """Whether all entries of an artifact are below a path as its mark has them."""
     try:
         for entry in manifest.entries:
@@ -154,6 +157,7 @@ def is_unchanged(manifest: Manifest, root: str, mark: Mark) -> bool:
                 is_same = os.readlink(path) == entry.target
             else:
                 is_same = stat.S_ISREG(status.st_mode) and mark.has_file(inside, status)
+                is_same &= not checks_ctimes or status.st_ctime_ns <= mark.changed_ns
             if not is_same:
                 return False
     except OSError:

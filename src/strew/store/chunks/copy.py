@@ -399,6 +399,9 @@ class LocalCopy(ReadableCopy):
         """While the copy is repaired: the descriptor from `locks.lock`."""
         self.rewritten: set[int] = set()
         """While the copy is repaired: entries that were written to, and have kept their times."""
+        self.linked: set[int] = set()
+        """Entries that were found unedited, and then linked into a version that may not keep them.
+        That has changed their ctimes."""
         self._writers: dict[int, PlaceWriter | None] = {}
         self._is_stopped = False
 

@@ -20,13 +20,12 @@ from strew.store.chunks import patches
 from strew.store.chunks.loans import Loans
 from strew.store.chunks.patches import Patch
 from strew.store.system.folders import (
-    OPEN_FOLDER,
     OPEN_SAFELY,
     OpenFolders,
+    enter_folder,
     folder_of,
     give_open_mode,
     make_below,
-    open_below,
     remove_in,
 )
 from strew.store.system.linking import copy_range, have_same_content
@@ -299,9 +298,10 @@ class Files:
     def open_folder(self, path: str) -> int:
         """Open a folder below the root ('' is the root). The caller must close the descriptor."""
         with folder_of(self.root) as (folder_fd, name):
-            root_fd = os.open(name, OPEN_FOLDER, dir_fd=folder_fd)
+            root_fd = enter_folder(folder_fd, name)
         try:
-            return open_below(root_fd, path)
+            with contextlib.closing(OpenFolders(root_fd)) as folders:
+                return os.dup(folders.open(path))
         finally:
             os.close(root_fd)
 

@@ -16,9 +16,9 @@ from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.install import keeping
-from strew.store.system.folders import folder_of, opened_folder, remove_in
+from strew.store.system.folders import flush_folder, folder_of, opened_folder, remove_in
 from strew.store.system.own_writes import touched_error
-from strew.store.system.posix import disk_error, file_system_notes, sync_folder
+from strew.store.system.posix import disk_error, file_system_notes
 from strew.store.system.signatures import differing, unsign
 from strew.store.target import hidden, locks, parts, repair, shape, swap
 from strew.store.target.changes import Changes
@@ -77,7 +77,9 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
                 with opened_folder(folder_fd, name) as part_fd:
                     delete_links_in_part(part_fd, manifest)
         repair.touch_rewritten(copy)
-        not_kept = shape.apply_metadata(placement, manifest, keeps_owners=keeps_owners)
+        not_kept = shape.apply_metadata(
+            placement, manifest, keeps_owners=keeps_owners, keeps_stricter=not copy.is_hidden
+        )
         for line in file_system_notes(not_kept, flushes_folders=True):
             copy.note(line)
     flush(copy)
@@ -94,7 +96,8 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
         if not copy.is_cached and (copy.is_hidden or earlier_mark is None or earlier_mark):
             # the index has the same information
             with contextlib.suppress(OSError), folder_of(placement.root) as (folder_fd, name):
-                Mark.from_signatures(manifest, signatures).write(folder_fd, name, target_name)
+                mark = Mark.from_signatures(manifest, signatures)
+                mark.write_checked(folder_fd, name, target_name)
 
 
 def require_untouched(copy: LocalCopy) -> None:
@@ -249,7 +252,7 @@ def hide(catalogue: Catalogue, row: IndexRow) -> bool:
             return False
         changes.save(folder_fd, name)
         inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
-        old = OldVersion(hidden.of_inode(name, inode, hidden.OLD), len(changes.mark))
+        old = OldVersion(hidden.of_inode(name, inode, hidden.OLD), changes.entry_count)
         with copy.placement.moving():
             os.rename(name, old.name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
             try:
@@ -294,7 +297,7 @@ def _flush_folder(copy: LocalCopy) -> None:
     with folder_of(copy.root) as (folder_fd, _):
         if copy.state is CopyState.PLACED:  # during a repair, a list is another process's
             remove_in(folder_fd, parts.claims_name(copy.root, copy.artifact))
-        if not copy.is_cached and not sync_folder(folder_fd):
+        if not copy.is_cached and not flush_folder(folder_fd):
             copy.note(*file_system_notes(set(), flushes_folders=False))
 
 

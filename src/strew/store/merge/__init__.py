@@ -16,9 +16,10 @@ marking       the marks that tell the next merge which files are strew's
 merging       carries out a change set
 messages      the warnings of a merge
 
-These need only the standard library, so that a host of a copy can run them without strew. Two more
-feed the merge with the chunks of a download:
+These need only the standard library, so that a host of a copy can run them without strew. Three
+more work with chunks:
 
+installed     tells an edit from a chmod, by the content
 chunk_survey  which chunks are at the target already
 store         `MergingStore`, whose `.part` is the stage
 

@@ -122,7 +122,7 @@ class Aside:
         if self._fd >= 0:
             return self._fd
         parent = self._place.aside_parent
-        parent_fd = open_folder(parent)
+        parent_fd = open_folder(parent, is_listed=False)
         try:
             for name in (ASIDE_FOLDER, f"{ASIDE_FOLDER}-{os.geteuid()}"):
                 self.folder = f"{parent}/{name}"

@@ -10,25 +10,27 @@ the survey has not found unchanged.
 A file that has the right content stays, whoever put it there. Only a file replaces a file of
 strew's, and only a link a link; what gives way to another kind counts as not in the artifact. An
 artifact without files removes nothing. With `deletes="all"` everything goes that the patterns
-select, and nothing is kept."""
+select, and nothing is kept. An archive keeps only what `rsync -a` would not overwrite."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import stat
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from strew.content.paths import is_strews
 from strew.content.selection import NOTHING, AmbiguousExclusions, Match
-from strew.errors import DiskError, UsageError
+from strew.errors import UsageError
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
 from strew.store.merge.metadata import FORMATS
-from strew.store.merge.rules import Action, Merged
+from strew.store.merge.rules import Action, Merged, failure_of
 from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey
 from strew.store.merge.tree import ROOT
 from strew.store.system import mounts
@@ -50,6 +52,14 @@ _ORDER: tuple[Action, ...] = (
 
 _KEEPING: tuple[Action, ...] = ("keep aside", "replace and keep")
 
+ROOT_INDEX = -1
+"""Stands for the target folder among the indexes of entries."""
+
+FAILURES_NAMED = 3
+
+_STILL_OPEN = re.compile(r"\.(nfs|fuse_hidden)[0-9a-fA-F]{4,}")
+"""The name under which NFS or FUSE keeps a deleted file until the last program closes it."""
+
 
 class LeavingPath(NamedTuple):
     """A path that the artifact does not have, and that goes from the target."""
@@ -60,8 +70,8 @@ class LeavingPath(NamedTuple):
 
 class ChangeSet:
     """The changes that give a target the files of an artifact. Raises UsageError if a folder is in
-    the way or an exclusion is ambiguous, DiskError if a folder cannot be changed, and OSError if
-    the target cannot be read.
+    the way or an exclusion is ambiguous, DiskError if none of the changes can be made, and OSError
+    if the target cannot be read.
 
     `actions` has what happens to the entries that change, by their index. `leaving` has each folder
     after all that is in it. `staying` is the beginning of the next mark: the files of earlier
@@ -74,8 +84,14 @@ class ChangeSet:
         self._mark = mark = survey.mark
         self.actions: dict[int, Action] = {}
         self.leaving: list[LeavingPath] = []
-        self.staying = Mark(needs_inodes=version.root.time_ns is not None)
-        self.outdated = self.staying.copy()
+        self.modes: dict[int, int] = {}
+        """The permissions of the user that count instead of the published ones, by index."""
+        self.failures: dict[str, str] = {}
+        """What cannot be done to a path, and why. The merge adds what it finds."""
+        self.missing: set[int] = set()
+        """The new entries that the merge could not put at the target."""
+        self.staying = Mark()
+        self.outdated = Mark()
         """What the target's mark may have of the files that change or leave."""
         self.is_own = survey.is_own.copy()
         """1 for each entry that is strew's afterwards."""
@@ -90,7 +106,9 @@ class ChangeSet:
         """Files of strew's that stay only because the artifact has none."""
         self.opened: list[str] = []
         """The folders of the user that get wider permissions."""
-        is_users = not mark.has_root() and rules.deletes != "all" and rules.owners != "permitted"
+        self.occupied: list[str] = []
+        """The folders that --delete leaves, because of files in them that it must not delete."""
+        is_users = not mark.has_root() and rules.deletes != "all" and not rules.is_archive
         self.sets_root = not is_users or survey.place.name == version.root.path
         """Whether the target folder itself gets the published permissions and time. False for a
         folder that only gets the files, such as the user's home."""
@@ -129,6 +147,10 @@ class ChangeSet:
     def _mounts(self) -> set[str]:
         return {mount.point for mount in mounts.mounts()}
 
+    def entry(self, index: int) -> Entry:
+        """The entry with an index, which may be ROOT_INDEX."""
+        return self._version.root if index == ROOT_INDEX else self._version.entries[index]
+
     def is_new(self, index: int) -> bool:
         """Whether an entry is added or replaced."""
         return self.actions.get(index, "adjust") != "adjust"
@@ -158,7 +180,8 @@ class ChangeSet:
         return (
             not (self.actions or self.leaving or self.is_missing)
             and mark.record._replace(changed_ns="", runs=b"") == self.record
-            and mark.needs_inodes == self.staying.needs_inodes
+            and mark.has_inodes
+            and mark.has_mode("", self._version.root.mode)
             and survey.contents.count(SAME) == survey.is_known.count(1)
         )
 
@@ -190,32 +213,65 @@ class ChangeSet:
             in_one_step=self.is_one_step,
             plan=tuple(listed),
             unlisted_files=len(ordered) - len(listed),
+            failure=self._failure(),
         )
+
+    def fail(self, path: str, doing: str, reason: str) -> None:
+        """Note that something cannot be done to a path."""
+        self.failures[path] = f"cannot {doing} {self._shown(path)!r}: {reason}"
+
+    def note_occupied(self, path: str) -> None:
+        """Note that a folder stays although the source lacks it. It comes after those inside."""
+        while self.occupied and self.occupied[-1].startswith(f"{path}/"):
+            self.occupied.pop()
+        if self._deletes == "all":
+            self.occupied.append(path)
+
+    def keep_in_mark(
+        self, path: str, status: os.stat_result, link: str, *, is_leaving: bool = False
+    ) -> None:
+        """Let something of strew's that stays at the target be strew's in the next mark. What
+        `is_leaving` could not be removed; if it was to be kept aside, it is never deleted."""
+        if stat.S_ISDIR(status.st_mode):
+            self.staying.add_folder(path, is_own=True)
+        elif link:
+            self.staying.add_link(path, link)
+        else:
+            self.staying.add_file(path, signature_of(status))
+            if self._mark.has_mode(path, status.st_mode):
+                self.staying.add_mode(path, status.st_mode)
+        if self.is_foreign(path) or (is_leaving and not self.may_delete(path)):
+            self.staying.add_foreign(path)
+
+    def _failure(self) -> str:
+        named = list(islice(self.failures.values(), FAILURES_NAMED))
+        if more := len(self.failures) - len(named):
+            named.append(f"and {more} more")
+        return "; ".join(named)
 
     def changes(self) -> Iterator[tuple[Action, str]]:
         """Each action on a file or a link, with its path."""
         for path, is_folder in self.leaving:
-            if not is_folder:
+            if not is_folder and path not in self.failures:
                 yield "delete" if self.may_delete(path) else "keep aside", path
         if self.survey.is_tree and self._kind not in ("", "dir"):
             yield "replace and keep", self.survey.place.name
         for index, action in self.actions.items():
             entry = self._version.entries[index]
-            if entry.kind != "dir" or action.startswith("replace"):
+            is_done = index not in self.missing
+            if is_done and (entry.kind != "dir" or action.startswith("replace")):
                 yield action, entry.path if self.survey.is_tree else self.survey.place.name
 
     def changed_folders(self) -> list[str]:
         """The folders that are added, removed, or get other permissions."""
         survey, found = self.survey, [path for path, is_folder in self.leaving if is_folder]
-        entries = [(ROOT, self._version.root)] * self.sets_root
-        entries += (
-            (entry.path, entry) for entry in map(self._version.entries.__getitem__, self.actions)
-        )
+        indexes = [*[ROOT_INDEX] * self.sets_root, *self.actions]
         with contextlib.closing(survey.files):
-            for path, entry in entries if survey.is_tree and not self.is_missing else ():
-                status = survey.files.status(path) if entry.kind == "dir" else None
-                if entry.kind == "dir" and (not status or (status.st_mode ^ entry.mode) & 0o777):
-                    found.append(path)
+            for index in indexes if survey.is_tree and not self.is_missing else ():
+                if (entry := self.entry(index)).kind == "dir" and index not in self.missing:
+                    status = survey.files.status(path := ROOT if index < 0 else entry.path)
+                    if not status or (status.st_mode ^ self.modes.get(index, entry.mode)) & 0o777:
+                        found.append(path)
         return sorted(found)
 
     def kept_paths(self) -> list[str]:
@@ -238,29 +294,50 @@ class ChangeSet:
             self.actions = dict.fromkeys(range(len(entries)), "add")
             self.is_own = bytearray(b"\1") * len(entries)
             return
+        for folder in survey.unlisted if self._deletes == "all" else ():
+            self.fail(folder, "delete files in", "this user may not read it")
         for folder, names in survey.others.items():
             self._look_at(folder, names, self.rules.selection.top().of_folder(folder))
         unsettled = {*survey.with_content(DIFFERS), *survey.with_content(UNDECIDED)}
         for index in sorted(unsettled | survey.unadjusted):
-            status = self._occupant_of(entry := entries[index])
+            try:
+                status = self._occupant_of(entry := entries[index])
+            except PermissionError:  # `_find_refused` reports its folder
+                status = None
             if action := self._action_for(index, entry, status):
                 self.actions[index] = action
                 self.is_own[index] |= action != "adjust"
                 if status is not None:
-                    self._judge(entry.path, status)
+                    self._judge(survey.path_in_mark(entry), status)
         if not survey.is_tree:
             return
-        if self.sets_root and not self._mark.has_root():
-            self._note_if_opened(self._version.root, "", os.fstat(survey.files.folder("")))
+        if self.sets_root:
+            self._decide_mode(ROOT_INDEX, "", os.fstat(survey.files.folder("")))
         by_folder: dict[str, list[str]] = {}
         for path in (*(entries[i].path for i in self.new), *(each.path for each in self.leaving)):
             by_folder.setdefault(path.rpartition("/")[0], []).append(path)
-        for folder, inside in by_folder.items():
-            self._require_writable(folder, inside)
+        if refused := {path for each in by_folder.items() for path in self._find_refused(*each)}:
+            self._leave_out(refused)
+
+    def _leave_out(self, refused: set[str]) -> None:
+        """Give up the changes of these paths, and of all below them."""
+        entries = self._version.entries
+        for index in self.new:
+            if (path := entries[index].path) in refused or path.rpartition("/")[0] in refused:
+                refused.add(path)
+                self.missing.add(index)
+        self.leaving = [each for each in self.leaving if each.path not in refused]
+        are_refused = (
+            index in self.missing or entries[index].path in self.failures for index in self.actions
+        )
+        if not self.leaving and all(are_refused):  # a download would be in vain
+            raise failure_of(self._failure())
 
     def _judge(self, path: str, status: os.stat_result) -> None:
         self._judged.add(signature_of(status))
         self.outdated.add_file(path, signature_of(status), is_own=self._mark.has_file(path, status))
+        if not stat.S_ISLNK(status.st_mode):
+            self.outdated.add_mode(path, status.st_mode)
 
     def _occupant_of(self, entry: Entry) -> os.stat_result | None:
         """The status of what is at the path of an entry. A folder in the way may leave instead."""
@@ -280,10 +357,10 @@ class ChangeSet:
             return "add"
         survey, is_folder = self.survey, stat.S_ISDIR(status.st_mode)
         link = survey.files.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
-        is_own = self._mark.has(survey.path_in_mark(entry), status, link)
-        self.is_own[index] = is_own
-        if is_folder and entry.kind == "dir" and not is_own:
-            self._note_if_opened(entry, entry.path, status)
+        path, is_same_kind = survey.path_in_mark(entry), _is_kind(status, entry)
+        self.is_own[index] = is_own = survey.seems_own(path, status, link)
+        if is_same_kind and entry.kind in ("file", "dir"):
+            self._decide_mode(index, path, status)
         content = self._content_of(index, entry, status, link)
         if content == SAME and entry.kind == "hard":
             first = self._version.find(entry.target)
@@ -291,7 +368,8 @@ class ChangeSet:
                 sign(survey.signatures, index, status)
                 return None
         elif content == SAME:
-            if survey.metadata.is_set(*survey.files.parent_of(entry.path), entry, status):
+            folder_fd, name = survey.files.parent_of(entry.path)
+            if survey.metadata.is_set(folder_fd, name, entry, status, self.modes.get(index)):
                 return None
             if is_folder or survey.metadata.may_set(status):
                 return "adjust"
@@ -304,28 +382,34 @@ class ChangeSet:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        is_same_kind = stat.S_IFMT(status.st_mode) == FORMATS[entry.kind]
-        if is_own and not is_same_kind:
-            self._note_if_superseded(entry.path, status)
-        if self.rules.owners == "permitted" and is_same_kind and stat.S_ISREG(status.st_mode):
-            # rsync may have put it there, with the content that the source had at the last copy
-            is_own = self._mark.knows_file(survey.path_in_mark(entry), status)
-        may_go = is_same_kind or self.may_delete(entry.path)
-        is_lost = content != SAME and (
-            not (is_own and may_go) or survey.hides_edit(entry.path, status)
-        )
-        if is_lost and self._deletes == "all" and self.survey.is_tree:
+        if content != SAME and self._deletes == "all" and survey.is_tree and not is_own:
             self._exclusions.check(entry.path, is_folder=is_folder)
-        is_kept = is_lost and self._deletes != "all"
-        if content != SAME and self._rsync_leaves(entry, status):
-            has_its_time = self._file_of(entry).time_ns == status.st_mtime_ns
-            is_kept |= not is_own or (has_its_time and survey.is_touched(status) is not False)
-        return "replace and keep" if is_folder or is_kept else "replace"
+        is_kept = is_folder or (content != SAME and self._would_lose(entry, status, is_own=is_own))
+        return "replace and keep" if is_kept else "replace"
+
+    def _would_lose(self, entry: Entry, status: os.stat_result, *, is_own: bool) -> bool:
+        """Whether a file or link that an entry replaces must be kept aside."""
+        survey, path = self.survey, self.survey.path_in_mark(entry)
+        if not self._rsync_leaves(entry, status) and (
+            self.rules.is_archive or self._deletes == "all"
+        ):
+            return False
+        if not _is_kind(status, entry):
+            if is_own:
+                self._note_if_superseded(path, status)
+            return not self.may_delete(path)
+        if is_own and survey.is_edited(path, status) is False:
+            return False
+        if not stat.S_ISREG(status.st_mode):
+            return True
+        if self.rules.is_archive and survey.is_untouched(path, status):
+            return False  # rsync put it there, with the content that the source had then
+        return not survey.is_of_other_target(path, status)
 
     def _rsync_leaves(self, entry: Entry, status: os.stat_result) -> bool:
         """Whether `rsync -a` would take a file for unchanged, and so not destroy its content. It
         compares whole seconds."""
-        if self.rules.owners != "permitted" or not stat.S_ISREG(status.st_mode):
+        if not self.rules.is_archive or not stat.S_ISREG(status.st_mode):
             return False
         file = self._file_of(entry)
         if self.rules.reads_all or file.kind != "file" or file.time_ns is None:
@@ -338,13 +422,22 @@ class ChangeSet:
 
     def _note_if_superseded(self, path: str, status: os.stat_result) -> None:
         is_earlier = self._deletes == "own" and self._mark.came_by(self.rules.name_digest, path)
-        if is_earlier and (stat.S_ISLNK(status.st_mode) or self.survey.is_unedited(path, status)):
+        if is_earlier and self.survey.is_edited(path, status) is False:
             self._superseded.add(path)
 
-    def _note_if_opened(self, entry: Entry, path: str, status: os.stat_result) -> None:
-        is_wider = entry.mode & ~status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
-        if is_wider and status.st_uid == os.geteuid() and keeps_modes(self.survey.place.root):
-            self.opened.append(self._shown(path))
+    def _decide_mode(self, index: int, path: str, status: os.stat_result) -> None:
+        """Let the permissions of the user stay, or note that they do not."""
+        published, found = self.entry(index).mode, status.st_mode
+        if not (published ^ found) & 0o777:
+            return
+        mode, mark = self._mark.mode_for(path, published, found), self._mark
+        if not mark.has_modes and status.st_ctime_ns <= mark.changed_ns:
+            is_known = mark.knows_folder(path) or mark.knows_file(path, status)
+            mode = published if is_known else mode  # it has the mode that strew gave it
+        if not self.rules.imposes_modes:
+            self.modes[index] = mode
+        elif stat.S_ISDIR(found) and published & ~mode & 0o077 and status.st_uid == os.geteuid():
+            self.opened += [self._shown(path)] * keeps_modes(self.survey.place.root)
 
     def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> int:
         survey = self.survey
@@ -383,7 +476,7 @@ class ChangeSet:
                 self._superseded.add(path)  # a killed merge has left it
                 self._judge(path, status)
                 goes = True
-            elif is_strews(name):
+            elif is_strews(name) or _STILL_OPEN.fullmatch(name):
                 goes = False
             elif is_folder:
                 goes = self._folder_goes(path, inner, is_in_the_way=False)
@@ -408,63 +501,65 @@ class ChangeSet:
         takes_all = takes_all and not self.own_folders.has(whole_path)
         is_mounted = whole_path in self._mounts
         if takes_all and is_mounted:
-            raise UsageError(
-                f"cannot delete {self._shown(path)!r}: it is a mount point",
-                hint="leave it out with --exclude",
-            )
+            self.fail(path, "delete", "it is a mount point")
+            return False
         goes, count = False, len(self.leaving)
         if is_known or takes_all or is_in_the_way:
             try:
-                names = os.listdir(self.survey.files.folder(path))
+                names = self.survey.files.names(path)
                 goes = self._look_at(path, names, match) and not is_mounted
             except PermissionError:
                 if takes_all:
-                    raise DiskError(
-                        f"cannot delete {self._shown(path)!r}: this user may not read it",
-                        hint="leave it out with --exclude",
-                    ) from None
+                    self.fail(path, "delete", "this user may not read it")
         is_selected = match.is_selected or len(self.leaving) > count
         may_go = takes_all or (is_own and self._deletes == "own")
         if goes and (is_in_the_way or (may_go and is_selected)):
             return True
+        if takes_all and match.is_selected and path not in self.failures:
+            self.note_occupied(path)
         if is_known:
             self.staying.add_folder(path, is_own=is_own)
         return False
 
     def _file_goes(self, path: str, status: os.stat_result, match: Match) -> bool:
         link = self.survey.files.link_target(path) if stat.S_ISLNK(status.st_mode) else ""
-        is_own = self._mark.has(path, status, link)
-        if is_own and match.is_selected and self._deletes == "own":
-            is_own = not self.survey.hides_edit(path, status)
+        is_own = self.survey.seems_own(path, status, link)
+        if is_own and self._deletes == "own" and not self._mark.has(path, status, link):
+            is_own = self.survey.is_edited(path, status) is False  # it has another inode
         if match.is_selected and (self._deletes == "all" or (is_own and self._deletes == "own")):
             self._judge(path, status)
             self._note_if_superseded(path, status)
             return True
         self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes
-        if is_own and link:
-            self.staying.add_link(path, link)
-        elif is_own and not self.survey.is_touched(status):
-            self.staying.add_file(path, signature_of(status))
-        if is_own and self.is_foreign(path):
-            self.staying.add_foreign(path)
+        if is_own and (link or self.survey.is_untouched(path, status)):
+            self.keep_in_mark(path, status, link)
         return False
 
-    def _require_writable(self, folder: str, paths: list[str]) -> None:
-        """A folder of this user is made writable for the time of the merge. In a sticky one, only
-        its owner can replace a file."""
-        status, user = self.survey.files.status(folder or ROOT), os.geteuid()
-        if status is None or not stat.S_ISDIR(status.st_mode) or status.st_uid == user:
-            return
-        refused = [] if os.access(self._shown(folder), os.W_OK | os.X_OK) else [folder]
-        if status.st_mode & stat.S_ISVTX and user != 0:
-            found = ((path, self.survey.files.status(path)) for path in paths)
-            refused += (path for path, there in found if there and there.st_uid != user)
-        if refused:
-            raise DiskError(
-                f"cannot change {self._shown(refused[0])!r}: it belongs to another user",
-                hint="check its owner and permissions, or leave it out with --exclude",
-            )
+    def _find_refused(self, folder: str, paths: list[str]) -> list[str]:
+        """Those of the paths in a folder that this user cannot change. A folder of this user is
+        writable for the time of the merge. In a sticky one, only its owner can replace a file."""
+        try:
+            status, user = self.survey.files.status(folder or ROOT), os.geteuid()
+        except PermissionError:  # a folder above it is refused
+            return paths
+        if status is None or not stat.S_ISDIR(status.st_mode):
+            return []
+        if status.st_uid == user and status.st_mode & stat.S_IXUSR:
+            return []
+        if not os.access(self._shown(folder), os.W_OK | os.X_OK):
+            self.fail(folder, "change", "this user may not write to it")
+            return paths
+        if not status.st_mode & stat.S_ISVTX or user == 0:
+            return []
+        found = ((path, self.survey.files.status(path)) for path in paths)
+        for path in (refused := [path for path, it in found if it and it.st_uid != user]):
+            self.fail(path, "change", "it belongs to another user")
+        return refused
 
     def _shown(self, path: str) -> str:
         root = self.survey.place.root
         return f"{root}/{path}" if path and self.survey.is_tree else root
+
+
+def _is_kind(status: os.stat_result, entry: Entry) -> bool:
+    return stat.S_IFMT(status.st_mode) == FORMATS[entry.kind]

@@ -5,7 +5,6 @@ says that strew left the same chunk in the same files, and these have their leng
 chunks are hashed. A file stays undecided if it shares a chunk with one that is missing or differs.
 It is compared when that chunk arrives."""
 
-import contextlib
 import os
 import stat
 from collections.abc import Callable, Iterator
@@ -15,15 +14,14 @@ from blake3 import blake3
 from strew.content.bitfield import Bitfield
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
-from strew.errors import IntegrityError
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.placement import Placement
+from strew.store.merge.installed import recorded_in
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED, Survey, has_holes
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.pool import FilePool
 from strew.store.system.signatures import signature
-from strew.store.target.mark import Mark
 
 _BATCH_BYTES = 64 << 20
 """Chunks are hashed in batches of this size. A file that differs in one is left out of the next."""
@@ -42,13 +40,10 @@ class ChunkSurvey(Survey):
         self.placement = Placement(pool, place.anchor, manifest.is_tree)
         self.placement_before = Placement(pool, place.anchor, manifest.is_tree)
         """The files of the target, by the entries of `former`."""
-        self._is_intact: dict[int, bool | None] = {}
-        """The chunks of `installed` that were looked at; None for those that cannot be hashed."""
         self.chunks = Bitfield(manifest.chunk_count)
         is_same = self.mark.record.artifact == manifest.id
-        self.former = manifest if is_same else _recorded(self.mark, manifest)
-        self.installed = self.former
-        """The manifest of the mark's artifact. A caller may set it if the mark lacks it."""
+        recorded = recorded_in(self.mark) if manifest.is_tree and not is_same else None
+        self.installed = self.former = manifest if is_same else recorded
 
     def run(self, step: Callable[[], None] = lambda: None) -> None:
         """Compare all files. `step` is called regularly; what it raises ends the work."""
@@ -76,54 +71,6 @@ class ChunkSurvey(Survey):
         for index in changed:
             contents[index] = DIFFERS
         return changed
-
-    def hides_edit(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file that fits the mark may have been edited all the same. If times were
-        published, another build can have the same length and time, so the file is read."""
-        is_read = self.former is not None and self.mark.needs_inodes
-        return is_read and self._has_installed_content(path) is False
-
-    def is_unedited(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file that fits the mark has no edit whose time was set back. If its content
-        cannot tell, its ctime must be no later than that of the target."""
-        is_same = self._has_installed_content(path)
-        return super().is_unedited(path, status) if is_same is None else is_same
-
-    def _has_installed_content(self, path: str) -> bool | None:
-        """Whether a file has its chunks of `installed`; None if these do not tell."""
-        former = self.installed
-        if former is None or not former.is_tree:
-            return None
-        try:
-            index = former.find(path)
-        except KeyError:
-            return None
-        entry = former.entries[index]
-        if entry.kind != "file":
-            return None
-        chunks = former.chunks_of_file(index)
-        try:
-            unseen = [chunk for chunk in chunks if chunk not in self._is_intact]
-            self._is_intact.update(dict.fromkeys(unseen))
-            wanted = [chunk for chunk in unseen if self._fits_mark(former, chunk)]
-            self._is_intact.update(
-                (c, bool(good)) for c, good in compare(self.placement_before, former, wanted)
-            )
-        finally:
-            self.placement_before.close_files()
-        found = {self._is_intact[chunk] for chunk in chunks}
-        if False in found:
-            return False
-        return None if None in found or entry.data_bytes < entry.size_bytes else True
-
-    def _fits_mark(self, former: Manifest, chunk: int) -> bool:
-        """Whether all files of a chunk of the former version fit the mark. If one does not, a wrong
-        digest of the chunk says nothing about the other files."""
-        paths = (former.entries[span.entry_index].path for span in former.spans(chunk))
-        return all(
-            (found := self.files.status(path)) and self.mark.knows_file(path, found)
-            for path in paths
-        )
 
     def is_earlier_content(self, path: str, status: os.stat_result) -> bool:
         """Whether a file or folder at the target belongs to the earlier version: the mark or the
@@ -232,15 +179,6 @@ class ChunkSurvey(Survey):
             if size_bytes >= _BATCH_BYTES:
                 break
         return batch
-
-
-def _recorded(mark: Mark, manifest: Manifest) -> Manifest | None:
-    """The manifest in a folder's mark, if it has one that is intact."""
-    if mark.record.manifest and manifest.is_tree:
-        with contextlib.suppress(IntegrityError):
-            former = Manifest.parse(mark.record.manifest)
-            return former if former.id == mark.record.artifact and former.is_tree else None
-    return None
 
 
 def _position(manifest: Manifest, chunk: int) -> bytes:

@@ -2,7 +2,10 @@
 
 Nothing is written into a file at the target. Each file and each new folder gets its name by one
 rename, so it is the old or the new one at any moment. After a kill the next run finds the files
-that have moved, and the mark says that they are strew's."""
+that have moved, and the mark says that they are strew's.
+
+A path that refuses its change does not end the merge. As with rsync, all else is done first, and
+`ChangeSet.failures` then makes the command fail."""
 
 from __future__ import annotations
 
@@ -15,26 +18,34 @@ from typing import TYPE_CHECKING
 from strew.errors import DiskError
 from strew.store.merge import messages, staging
 from strew.store.merge.aside import Aside
-from strew.store.merge.change_set import ChangeSet
+from strew.store.merge.change_set import ROOT_INDEX, ChangeSet
 from strew.store.merge.marking import final_mark, unfinished_mark
+from strew.store.merge.metadata import Refused
 from strew.store.merge.tree import ROOT, Tree
 from strew.store.system.folders import (
+    NO_METADATA,
     OWNER_FOLDER,
+    flush_folder,
     folder_of,
+    give_mode,
     inherited,
     kind_in,
+    opened_folder,
     remove,
     remove_empty,
     remove_in,
     rename_between,
 )
-from strew.store.system.posix import file_system_notes, sync_folder
+from strew.store.system.posix import file_system_notes, keeps_modes, reason_of
 from strew.store.system.room import Room
 from strew.store.system.signatures import is_signed, sign
 from strew.store.target import hidden, locks
 
 if TYPE_CHECKING:
     from strew.content.listing import Entry
+
+_REFUSALS = (errno.EACCES, errno.EPERM, errno.EBUSY, errno.ETXTBSY, errno.EROFS)
+"""The errors that concern one path. Others are those of the disk, and end the merge."""
 
 
 class Merging:
@@ -54,9 +65,8 @@ class Merging:
         """The folders of the target in which a name has changed."""
         self._linked: set[int] = set()
         """The new entries that are further names of unchanged files."""
-        self._not_kept: set[str] = set()
-        self._refusals: list[str] = []
-        """Paths of other users, whose permissions or times this user may not set."""
+        self._refused: dict[int, Refused] = {}
+        """The permissions, times and owners that could not be set, by the index of the entry."""
         self._notes: list[str] = []
 
     def prepare(self) -> None:
@@ -64,7 +74,7 @@ class Merging:
         if self._changes.has_new_entries:
             with contextlib.closing(self._stage), contextlib.closing(self._target):
                 self._linked = staging.link_unchanged(self._stage, self._changes)
-                self._not_kept = staging.complete(self._stage, self._changes, self._room)
+                self._refused = staging.complete(self._stage, self._changes, self._room)
 
     def carry_out(self) -> list[str]:
         """Change the target. Returns the warnings for the user. Raises OSError or DiskError if the
@@ -80,14 +90,32 @@ class Merging:
                 if self._changes.has_new_entries or self._changes.leaving:
                     self._file_by_file()
                 is_flushed = self._settle()
-        if "owners" in self._not_kept and self._survey.rules.owners == "all":
-            raise messages.of_refused_owners(self._place)
+        not_kept = self._report_refused()
         return [
             *messages.of_merge(self._changes, self._aside),
             *self._notes,
-            *file_system_notes(self._not_kept, flushes_folders=is_flushed),
-            *messages.of_refusals(self._refusals, self._place),
+            *file_system_notes(not_kept, flushes_folders=is_flushed),
         ]
+
+    def _report_refused(self) -> set[str]:
+        """Add what could not be set to the failures. Returns what the user need only know: some
+        disks have no permissions, which only -a asks for."""
+        changes, not_kept = self._changes, set[str]()
+        for index, refused in self._refused.items():
+            path = "" if index == ROOT_INDEX else changes.entry(index).path
+            for what, error in refused.items() if index not in changes.missing else ():
+                if what == "permissions" and self._lacks_modes(path, error):
+                    not_kept.add(what)
+                elif path not in changes.failures:
+                    changes.fail(path, f"set the {what} of", reason_of(error))
+        return not_kept
+
+    def _lacks_modes(self, path: str, error: OSError) -> bool:
+        if self._survey.rules.owners != "none" or error.errno not in NO_METADATA:
+            return False
+        root = self._place.root
+        owner = os.lstat(f"{root}/{path}" if path and self._survey.is_tree else root).st_uid
+        return os.geteuid() in (0, owner) or not keeps_modes(root)
 
     def _in_one_step(self) -> bool:
         """Rename a single file, or a new folder. Returns whether its name could be flushed."""
@@ -96,8 +124,9 @@ class Merging:
             kind = kind_in(folder_fd, name)
             if is_tree and kind == "dir":
                 raise DiskError(f"{self._place.root!r} was created meanwhile", hint="try again")
+            mark = final_mark(self._changes, self._stage.root)
             try:
-                final_mark(self._changes, self._stage.root).write(folder_fd, stage, name)
+                mark.write(folder_fd, stage, name)
             except OSError as error:
                 self._notes.append(messages.of_lost_mark(error, self._place))
             old_inode = os.lstat(name, dir_fd=folder_fd).st_ino if kind else 0
@@ -110,26 +139,55 @@ class Merging:
             os.rename(stage, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
             remove_in(folder_fd, hidden.of_inode(name, old_inode, hidden.MARK))
             if is_tree:
-                _remove_earlier_marks(folder_fd, name)
-            return sync_folder(folder_fd)
+                with contextlib.suppress(PermissionError):  # the folder above cannot be listed
+                    _remove_earlier_marks(folder_fd, name)
+            else:
+                with contextlib.suppress(OSError):  # the rename has changed the ctime
+                    self._place.write_mark(mark)
+            return flush_folder(folder_fd)
 
     def _file_by_file(self) -> None:
         with contextlib.suppress(OSError):  # writing the final mark reports it
             self._place.write_mark(unfinished_mark(self._changes))
         self._touch_root()
-        try:
-            for path, is_folder in self._changes.leaving:
+        changes, lost = self._changes, set[str]()
+        # first: on a disk that ignores case, a path that leaves may be that of a new entry
+        for path, is_folder in changes.leaving:
+            try:
                 self._remove(path, is_folder=is_folder)
-            for index in self._changes.new:
-                path = (entry := self._version.entries[index]).path
-                self._put(index, entry)
-        except OSError as error:
-            self._target.locate(error, path)
-            raise
+            except OSError as error:
+                self._fail(path, "delete", error)
+                self._stay(path)
+        for index in changes.new:
+            entry = self._version.entries[index]
+            is_lost = entry.kind == "hard" and entry.target in lost
+            try:
+                if is_lost or entry.path.rpartition("/")[0] in lost:
+                    changes.missing.add(index)
+                if index not in changes.missing:
+                    self._put(index, entry)
+            except OSError as error:
+                self._fail(entry.path, "update", error)
+                changes.missing.add(index)
+            if index in changes.missing:
+                lost.add(entry.path)
         self._target.close()
         self._stage.close()
         if self._changes.has_new_entries:  # hidden files leave the folder before it gets its time
             (staging.discard if self._place.is_inside else remove)(self._stage.root)
+
+    def _fail(self, path: str, doing: str, error: OSError) -> None:
+        if error.errno not in _REFUSALS:
+            self._target.locate(error, path)
+            raise error
+        self._changes.fail(path, doing, reason_of(error))
+
+    def _stay(self, path: str) -> None:
+        """Keep what could not be removed in the mark, so that the next merge tries again."""
+        if (status := self._target.status(path)) is not None:
+            link = self._target.link_target(path) if stat.S_ISLNK(status.st_mode) else ""
+            if self._survey.seems_own(path, status, link):
+                self._changes.keep_in_mark(path, status, link, is_leaving=True)
 
     def _settle(self) -> bool:
         """Set permissions and times, and write the mark. Returns whether all could be flushed."""
@@ -138,11 +196,13 @@ class Merging:
         for path in self._changed:
             with contextlib.suppress(KeyError):  # the version lacks that folder
                 indexes.add(version.find(path))
-        for index in sorted(indexes, reverse=True):  # what is inside comes before its folder
+        # a link may lead to a file that was not in the stage, which sshfs needs for its time
+        indexes |= {index for index, refused in self._refused.items() if refused}
+        for index in sorted(indexes - changes.missing, reverse=True):  # a folder comes last
             entry = version.entries[index]
             status, is_file = self._target.status(entry.path), entry.kind == "file"
             if status is not None and (not is_file or is_signed(signatures, index, status)):
-                self._adjust(entry, entry.path, status.st_ino)
+                self._adjust(index, entry.path, status.st_ino)
                 if is_file:
                     sign(signatures, index, self._target.status(entry.path) or status)
         is_flushed = staging.flush(self._target, (), self._changed)
@@ -168,21 +228,18 @@ class Merging:
     def settle_root(self) -> None:
         """Give the folder itself its permissions and time, after the hidden files in it."""
         if self._survey.is_tree and self._changes.sets_root:
-            self._adjust(self._version.root, ROOT)
+            self._adjust(ROOT_INDEX, ROOT)
 
-    def _adjust(self, entry: Entry, path: str, inode: int = 0) -> None:
+    def _adjust(self, index: int, path: str, inode: int = 0) -> None:
+        entry, mode = self._changes.entry(index), self._changes.modes.get(index)
         folder_fd, name = self._target.parent_of(path)
-        refused = self._survey.metadata.set(folder_fd, name, entry, inode)
-        if refused and os.geteuid() not in (0, os.lstat(name, dir_fd=folder_fd).st_uid):
-            self._refusals.append(path)
-        else:
-            self._not_kept |= refused
+        self._refused[index] = self._survey.metadata.set(folder_fd, name, entry, mode, inode)
 
     def _touch_root(self) -> None:
-        """Those who recorded the old version compare the folder's time, and `Survey.is_unedited`
+        """Those who recorded the old version compare the folder's time, and the mark takes
         its ctime."""
         with contextlib.suppress(OSError):
-            os.utime(self._target.folder(""))
+            os.utime(ROOT, dir_fd=self._target.folder(""))
 
     def _changing(self, path: str) -> tuple[int, str]:
         self._changed.add(path.rpartition("/")[0])
@@ -195,6 +252,9 @@ class Merging:
         if is_folder:
             if remove_empty(folder_fd, name):
                 self._changed.discard(path)
+            else:
+                self._stay(path)
+                self._changes.note_occupied(path)
             return
         if not self._changes.may_delete(path) or self._was_edited(folder_fd, name):
             self._aside.keep(folder_fd, name, path)
@@ -211,6 +271,7 @@ class Merging:
         status = self._target.status(path) if entry.kind == "hard" else None
         if status and is_signed(signatures, self._version.find(entry.target), status):
             sign(signatures, index, status)
+            self._changes.actions[index] = "replace"  # nothing is kept
             return
         if path.rpartition("/")[0] in self._moved:
             if entry.kind == "dir":
@@ -236,6 +297,9 @@ class Merging:
                 self._moved.add(path)
         elif entry.kind == "dir":
             os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+            # at once: after a kill, the private mode would pass for the user's
+            inherited_bit = os.lstat(name, dir_fd=folder_fd).st_mode & stat.S_ISGID
+            give_mode(folder_fd, name, entry.mode & 0o777 | OWNER_FOLDER | inherited_bit)
             self._changed.add(path)
         else:
             self._create(index, entry)
@@ -261,7 +325,8 @@ class Merging:
         try:
             inode = staging.create(entry, source, folder_fd, new, self._room)
             if entry.kind != "hard":
-                self._not_kept |= self._survey.metadata.set(folder_fd, new, entry, inode)
+                mode = self._changes.modes.get(index)
+                self._refused[index] = self._survey.metadata.set(folder_fd, new, entry, mode, inode)
             sign(self._survey.signatures, index, os.lstat(new, dir_fd=folder_fd))
             os.rename(new, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
         finally:
@@ -270,7 +335,7 @@ class Merging:
 
 def _remove_earlier_marks(folder_fd: int, name: str) -> None:
     """Delete the marks of the folders that had this name, and that the user has taken away."""
-    with os.scandir(folder_fd) as listing:
+    with opened_folder(folder_fd, "") as fd, os.scandir(fd) as listing:
         inodes = {entry.name: entry.inode() for entry in listing}
     present = {*inodes.values(), os.lstat(name, dir_fd=folder_fd).st_ino}
     for each in filter(hidden.is_mark, inodes):

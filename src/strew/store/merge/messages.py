@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Sequence
 
 from strew.content.sizes import format_size
-from strew.errors import DiskError, NoRoomError
+from strew.errors import NoRoomError
 from strew.store.merge.aside import Aside
 from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.target_paths import TargetPaths
@@ -27,6 +27,11 @@ def of_merge(change_set: ChangeSet, aside: Aside | None) -> list[str]:
         lines.append(f"folders would be added, removed or given other modes: {_named(folders)}")
     if own := sorted(change_set.own_folders.found):
         lines.append(f"--delete leaves the data folders of strew: {_named(own)}")
+    if change_set.occupied:
+        lines.append(
+            f"--delete leaves {_named(change_set.occupied)}: the source lacks that, but files in "
+            "it are excluded or cannot be deleted"
+        )
     if change_set.spared_files:
         lines.append(
             f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
@@ -65,22 +70,6 @@ def _as_typed(path: str) -> str:
     if path.startswith(f"{home}/") and "SUDO_USER" not in os.environ:  # the login has another home
         return f"~/{shlex.quote(path.removeprefix(f'{home}/'))}"
     return shlex.quote(path)
-
-
-def of_refused_owners(place: TargetPaths) -> DiskError:
-    """The error for a file system that does not carry out --keep-owners."""
-    return DiskError(
-        f"the files are in {place.root!r}, but its file system refuses their owners or attributes",
-        hint="perhaps it has none, or is NFS with root_squash; leave --keep-owners out",
-    )
-
-
-def of_refusals(paths: Sequence[str], place: TargetPaths) -> list[str]:
-    """A line if some folders have kept their permissions or times."""
-    if not paths:
-        return []
-    named = _named([os.path.normpath(f"{place.root}/{path}") for path in paths])
-    return [f"cannot set the permissions or times of what belongs to another user: {named}"]
 
 
 def of_lost_mark(error: OSError, place: TargetPaths) -> str:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from strew.store.merge.rules import Owners
 from strew.store.merge.tree import with_inode
 from strew.store.system import owners
-from strew.store.system.folders import is_kept
 from strew.store.system.linux import O_PATH
 from strew.store.system.posix import keeps_modes
 
@@ -21,7 +21,8 @@ _PERMISSIONS, _ALL_BITS = 0o777, 0o7777
 
 FORMATS = {"file": stat.S_IFREG, "hard": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK}
 
-Refused = set[str]
+Refused = dict[str, OSError]
+"""Why the `owners`, `permissions` or `times` of something could not be set."""
 
 _ANY = -1
 """An id that stays as it is, as in chown(2)."""
@@ -49,9 +50,13 @@ class Metadata:
                 return False
         return not (mode ^ entry.mode) & mask or entry.kind == "link" or not self._has_modes
 
-    def is_set(self, folder_fd: int, name: str, entry: Entry, status: os.stat_result) -> bool:
-        """Whether something has all that is kept of its entry."""
-        if not self.fits(entry, status.st_mode, status.st_mtime_ns, status.st_uid, status.st_gid):
+    def is_set(
+        self, folder_fd: int, name: str, entry: Entry, status: os.stat_result, mode: int | None
+    ) -> bool:
+        """Whether something has all that is kept of its entry. `mode` has permissions that count
+        instead of the published ones."""
+        seen = status.st_mode if mode is None else status.st_mode ^ mode ^ entry.mode
+        if not self.fits(entry, seen, status.st_mtime_ns, status.st_uid, status.st_gid):
             return False
         if self._kept != "all" or not entry.attributes:
             return True
@@ -63,53 +68,55 @@ class Metadata:
         is_permitted = status.st_uid == os.geteuid() or (self._is_root and self._kept != "none")
         return is_permitted and status.st_nlink == 1
 
-    def set(self, folder_fd: int, name: str, entry: Entry, inode: int = 0) -> Refused:
-        """Give something what is kept of its entry. Returns what the file system refuses. Raises
-        OSError if it has not this `inode`, or if a call fails for another reason."""
+    def set(
+        self, folder_fd: int, name: str, entry: Entry, mode: int | None, inode: int = 0
+    ) -> Refused:
+        """Give something what `is_set` asks for. Returns what could not be set. Raises OSError if
+        it is gone, or has not this `inode`."""
         status = os.lstat(name, dir_fd=folder_fd)
-        if self.is_set(folder_fd, name, entry, status):
-            return set()
+        if self.is_set(folder_fd, name, entry, status, mode):
+            return {}
         if stat.S_IFMT(status.st_mode) != FORMATS[entry.kind]:
             raise OSError(errno.ESTALE, os.strerror(errno.ESTALE))
         fd = with_inode(
             os.open(name, O_PATH | os.O_NOFOLLOW, dir_fd=folder_fd), inode or status.st_ino
         )
         try:
-            return self._set(f"/proc/self/fd/{fd}", entry, status)
+            return self._set(f"/proc/self/fd/{fd}", entry, status, mode)
         finally:
             os.close(fd)
 
-    def _set(self, path: str, entry: Entry, status: os.stat_result) -> Refused:
-        refused = set()
-        mode = entry.mode & _PERMISSIONS | stat.S_IMODE(status.st_mode) & ~_PERMISSIONS
-        if entry.owner is not None and self._kept != "none":
-            if self._set_owner(path, entry, status):
-                mode = entry.mode
-            else:  # a set-uid bit would give the rights of another user
-                refused.add("owners")
+    def _set(self, path: str, entry: Entry, status: os.stat_result, given: int | None) -> Refused:
+        refused: Refused = {}
+
+        def attempt(what: str, change: Callable[[], None]) -> bool:
+            try:
+                change()
+            except OSError as error:
+                refused[what] = error
+            return what not in refused
+
+        mode = (entry.mode if given is None else given) & _PERMISSIONS
+        mode |= stat.S_IMODE(status.st_mode) & ~_PERMISSIONS
+        has_owner = entry.owner is not None and self._kept != "none"
+        if has_owner and attempt("owners", lambda: self._set_owner(path, entry, status)):
+            mode = entry.mode  # not otherwise: a set-uid bit would give the rights of another user
         # a change of the owner clears set-uid bits
         needs_mode = mode != stat.S_IMODE(status.st_mode) or mode & ~_PERMISSIONS
-        if needs_mode and entry.kind != "link" and not is_kept(lambda: os.chmod(path, mode)):
-            refused.add("permissions")
-        if (time_ns := entry.time_ns) is not None and not is_kept(
-            lambda: os.utime(path, ns=(time_ns, time_ns))
-        ):
-            refused.add("times")
+        if needs_mode and entry.kind != "link":
+            attempt("permissions", lambda: os.chmod(path, mode))
+        if (time_ns := entry.time_ns) is not None:
+            attempt("times", lambda: os.utime(path, ns=(time_ns, time_ns)))
         return refused
 
-    def _set_owner(self, path: str, entry: Entry, status: os.stat_result) -> bool:
+    def _set_owner(self, path: str, entry: Entry, status: os.stat_result) -> None:
         assert entry.owner is not None
         user, group = self._ids_of(entry.owner)
-        try:
-            if self._kept == "all":
-                return owners.give_at(path, entry)
-            return (user in (status.st_uid, _ANY) and group in (status.st_gid, _ANY)) or is_kept(
-                lambda: os.chown(path, user, group)
-            )
-        except OSError as error:
-            if error.errno != errno.EINVAL:  # a container has only some ids
-                raise
-            return False
+        if self._kept == "all":
+            if not owners.give_at(path, entry):
+                raise OSError(errno.EPERM, "the file system refuses its owner or attributes")
+        elif user not in (status.st_uid, _ANY) or group not in (status.st_gid, _ANY):
+            os.chown(path, user, group)
 
     def _ids_of(self, owner: Owner) -> tuple[int, int]:
         """The user and the group to give. Only root gives files away, or to a foreign group."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from strew.content.selection import EVERYTHING, Selection
+from strew.errors import DiskError
 
 Deletes = Literal["own", "all", "none"]
 """Which files leave the target if the artifact lacks them: those that strew installed, all, or
@@ -44,13 +45,23 @@ class MergeRules:
     """Paths that the source has, but that could not be read. What is there at the target stays.
     With the empty path, --delete removes nothing."""
     owners: Owners = "none"
+    is_private: bool = False
+    """Whether the target is in strew's data folder, where only its own links change a ctime."""
+    is_archive: bool = False
+    """Whether `rsync -a` is the judge: only what that leaves on the host is kept aside."""
     only_over: str | None = None
     """`TargetPaths.occupant` as a repair has checked it. The repair must not undo a version that
     was installed since."""
 
     def archived(self) -> MergeRules:
         """The same as with `rsync -a`: nothing is removed without --delete, and owners are kept."""
-        return replace(self, deletes="all" if self.deletes == "all" else "none", owners="permitted")
+        deletes: Deletes = "all" if self.deletes == "all" else "none"
+        return replace(self, deletes=deletes, owners="permitted", is_archive=True)
+
+    @property
+    def imposes_modes(self) -> bool:
+        """Whether the published permissions replace those that a user has given."""
+        return self.owners != "none" or self.only_over is not None
 
     @property
     def flag(self) -> str:
@@ -77,3 +88,13 @@ class Merged:
     plan: tuple[tuple[Action, str], ...] = ()
     """In a dry run, each action with its path. Actions that take something away come first."""
     unlisted_files: int = 0
+    failure: str = ""
+    """What could not be changed, while all else was. The command then fails."""
+
+
+def failure_of(failure: str) -> DiskError:
+    """The error for `Merged.failure`."""
+    return DiskError(
+        f"{failure} (all else is up to date)",
+        hint="check its owner, permissions and file system, or leave it out with --exclude",
+    )

@@ -10,13 +10,20 @@ from collections.abc import Collection, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strew.store.merge.change_set import ChangeSet
-from strew.store.merge.metadata import FORMATS
+from strew.store.merge.change_set import ROOT_INDEX, ChangeSet
+from strew.store.merge.metadata import FORMATS, Refused
 from strew.store.merge.survey import extents_of, has_holes
 from strew.store.merge.tree import ROOT, Tree
-from strew.store.system.folders import OWNER_FOLDER, join, remove, remove_in
+from strew.store.system.folders import (
+    OWNER_FOLDER,
+    flush_folder,
+    join,
+    opened_folder,
+    remove,
+    remove_in,
+)
 from strew.store.system.linking import copy_range, have_same_content, link_or_copy
-from strew.store.system.posix import as_refusals, flushes_at_once, sync_file_system, sync_folder
+from strew.store.system.posix import as_refusals, flushes_at_once, sync_file_system
 from strew.store.system.room import Room, allocated_bytes
 from strew.store.system.signatures import sign
 from strew.store.target.hidden import probe_name
@@ -94,8 +101,8 @@ def link_unchanged(stage: Tree, change_set: ChangeSet) -> set[int]:
             continue
         if status is None or not stat.S_ISREG(status.st_mode):
             continue
-        old_fd, old = survey.files.parent_of(hard.path)
-        if not survey.metadata.is_set(old_fd, old, version.entries[first], status):
+        (old_fd, old), mode = survey.files.parent_of(hard.path), change_set.modes.get(first)
+        if not survey.metadata.is_set(old_fd, old, version.entries[first], status, mode):
             continue
         with contextlib.suppress(OSError):  # it is replaced then
             with survey.files.opened(hard.path) as one, stage.opened(hard.target) as other:
@@ -109,38 +116,48 @@ def link_unchanged(stage: Tree, change_set: ChangeSet) -> set[int]:
     return linked
 
 
-def complete(stage: Tree, change_set: ChangeSet, room: Room) -> set[str]:
+def complete(stage: Tree, change_set: ChangeSet, room: Room) -> dict[int, Refused]:
     """Give a stage whose files are verified its links, permissions, times and owners, sign its
-    files in the survey, and flush it. Returns what the file system does not keep. Raises UsageError
-    if the disk cannot have an entry, and OSError."""
-    survey, version, refused = change_set.survey, change_set.survey.version, set[str]()
+    files in the survey, and flush it. Returns what could not be set, by the index of the entry.
+    Raises UsageError if the disk cannot have an entry, and OSError."""
+    survey, version = change_set.survey, change_set.survey.version
     make_folders(stage, change_set)
-    folders, files = [version.root] * change_set.is_missing, []
+    kinds: dict[str, list[int]] = {kind: [] for kind in FORMATS}
     for index in change_set.new:
         entry = version.entries[index]
-        folder_fd, name = stage.writable_parent_of(entry.path)
-        if entry.kind == "dir":
-            folders.append(entry)
-            continue
         if entry.kind == "hard" and not change_set.is_new(version.find(entry.target)):
             continue  # its file is at the target
-        if entry.kind == "file":
-            files.append(entry.path)
-        else:
+        kinds[entry.kind].append(index)
+        if entry.kind in ("link", "hard"):
+            folder_fd, name = stage.writable_parent_of(entry.path)
             remove_in(folder_fd, name)
             with as_refusals(entry):
                 create(entry, stage.again(), folder_fd, name, room)
-        if entry.kind != "hard":
-            refused |= survey.metadata.set(
-                folder_fd, name, entry, 0 if stage.is_tree else stage.inode
-            )
-        if entry.kind != "link":
-            sign(survey.signatures, index, os.lstat(name, dir_fd=folder_fd))
+    refused: dict[int, Refused] = {}
+
+    def settle(index: int, path: str) -> str:
+        entry, (folder_fd, name) = change_set.entry(index), stage.parent_of(path)
+        mode, inode = change_set.modes.get(index), 0 if stage.is_tree else stage.inode
+        if found := survey.metadata.set(folder_fd, name, entry, mode, inode):
+            refused[index] = found
+        if entry.kind == "file":
+            sign(survey.signatures, index, status := os.lstat(name, dir_fd=folder_fd))
+            survey.changed_ns = max(survey.changed_ns, status.st_ctime_ns)
+        return path
+
+    for index in kinds["link"]:  # first, as sshfs gives the time of a link to what that leads to
+        settle(index, version.entries[index].path)
+    files = [settle(index, version.entries[index].path) for index in kinds["file"]]
+    for index in kinds["hard"]:
+        first = version.find((entry := version.entries[index]).target)
+        folder_fd, name = stage.parent_of(entry.path)  # on a disk without hard links it is a copy
+        survey.metadata.set(folder_fd, name, version.entries[first], change_set.modes.get(first))
+        sign(survey.signatures, index, os.lstat(name, dir_fd=folder_fd))
     stage.close()
-    paths = [ROOT if entry is version.root else entry.path for entry in folders]
-    for path, entry in reversed(list(zip(paths, folders))):  # what is inside comes first
-        refused |= survey.metadata.set(*stage.parent_of(path), entry)
-    flush(stage, files, paths)
+    folders = [settle(index, version.entries[index].path) for index in reversed(kinds["dir"])]
+    if change_set.is_missing:  # what is inside comes first
+        folders.append(settle(ROOT_INDEX, ROOT))
+    flush(stage, files, folders)
     return refused
 
 
@@ -177,8 +194,12 @@ def flush(tree: Tree, files: Collection[str], folders: Collection[str]) -> bool:
             for path in files:
                 with tree.opened(path) as fd:
                     os.fsync(fd)
-            return all(sync_folder(tree.folder(path)) for path in folders)
-    sync_file_system(tree.folder(""))
+            return all(flush_folder(tree.folder(path)) for path in folders)
+    try:
+        with opened_folder(tree.folder(""), "") as fd:
+            sync_file_system(fd)
+    except PermissionError:  # syncfs(2) needs a folder that can be read
+        os.sync()
     return True
 
 

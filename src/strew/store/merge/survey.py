@@ -11,6 +11,7 @@ import os
 import stat
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
 from itertools import compress, count, repeat
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final, Protocol
@@ -26,6 +27,8 @@ from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 
 if TYPE_CHECKING:
     from strew.content.listing import Entry
+    from strew.content.manifest import Manifest
+    from strew.store.target.mark import Mark
 
 DIFFERS, UNDECIDED, SAME = range(3)
 """How the content of a file at the target compares with its entry."""
@@ -74,10 +77,14 @@ class Survey:
     """The files of the right length that may have other permissions, times or owners."""
     others: dict[str, list[str]]
     """The names in each folder that the version lacks."""
+    unlisted: list[str]
+    """The folders that this user may not read."""
     runs: list[Run]
+    installed: Manifest | None = None
+    """The manifest of the mark's artifact. A caller may set it if the mark lacks it."""
     _marked_ns: int
-    """The ctime up to which files are as the mark has them; 0 if it does not tell. It counts if
-    times were published, as another build can then have the same length and time."""
+    """The ctime up to which files are as the mark has them. If the mark does not tell, it is that
+    of the target, which a merge changes last."""
 
     def __init__(self, place: TargetPaths, rules: MergeRules, *, is_tree: bool) -> None:
         self.place, self.rules, self.is_tree = place, rules, is_tree
@@ -89,6 +96,8 @@ class Survey:
         self.changed_ns = 0
         """The latest ctime of the files that have the right length."""
         self._ahead: dict[str, _Folder] = {}
+        self._by_folder: dict[str, list[str]] | None = None
+        self._other_marks: dict[str, Mark] = {}
 
     def list_ahead(self, is_over: Callable[[], bool]) -> None:
         """List the folders of the last version while the entries of the next are not known yet."""
@@ -97,7 +106,7 @@ class Survey:
         with contextlib.closing(self.files), contextlib.suppress(OSError):  # `compare` reports it
             while waiting and not is_over():
                 path, match = waiting.pop()
-                self._ahead[path] = inside = self._list(path)
+                self._ahead[path] = inside = self._list(path, is_ahead=True)
                 for name in compress(
                     inside, map(stat.S_ISDIR, map(itemgetter(0), inside.values()))
                 ):
@@ -111,9 +120,8 @@ class Survey:
         self.contents, self.is_known, self.is_own = (bytearray(total) for _ in range(3))
         self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * total))
         self.mark.unpack()
-        marked = self.mark.record.changed_ns
-        self._marked_ns = int(marked) if self.mark.needs_inodes and marked.isdecimal() else 0
-        self.unadjusted, folders = set(), {}
+        self._marked_ns = self.mark.changed_ns or self._root_changed_ns
+        self.unadjusted, self.unlisted, folders = set(), [], {}
         with contextlib.closing(self.files):
             if self.is_tree and kind_at(self.place.root) == "dir":
                 folders[""] = self._list("")
@@ -152,9 +160,11 @@ class Survey:
             "Q", (time_ns & WORD, inode, size_bytes)
         )
         self.changed_ns = max(self.changed_ns, changed_ns)
-        own = self.mark.is_own(self.path_in_mark(entry), time_ns, inode, size_bytes)
-        if own is not None:
-            self.is_known[index], self.is_own[index] = not 0 < self._marked_ns < changed_ns, own
+        path = self.path_in_mark(entry)
+        if (own := self.mark.is_own(path, time_ns, inode, size_bytes)) is None:
+            self.is_own[index] = self.mark.resembles(path, size_bytes, time_ns)
+        else:
+            self.is_known[index], self.is_own[index] = changed_ns <= self._marked_ns, own
         if entry.attributes or not self.metadata.fits(entry, mode, time_ns, user, group):
             self.unadjusted.add(index)
 
@@ -166,7 +176,7 @@ class Survey:
         modes, times_ns, inodes, sizes, users, groups, changes_ns = zip(*found)
         signatures, changed_ns = interleaved(times_ns, inodes, sizes), max(changes_ns)
         own = next((own for own in (1, 0) if run.digest(signatures, own) in marked), None)
-        if own is None or 0 < self._marked_ns < changed_ns:
+        if own is None or self._marked_ns < changed_ns:
             return False
         wanted_sizes, wanted_times, attributes, *wanted = zip(*map(_COMPARED, entries))
         has_times = wanted_times == times_ns or wanted_times.count(None) == len(entries)
@@ -183,16 +193,33 @@ class Survey:
         self.changed_ns = max(self.changed_ns, changed_ns)
         return True
 
-    def _list(self, path: str) -> _Folder:
+    def _list(self, path: str, *, is_ahead: bool = False) -> _Folder:
+        """What is in a folder. In one that cannot be read, the entries are looked up by name."""
         if path in self._ahead:
             return self._ahead.pop(path)
-        folder_fd, inside = self.files.folder(path), {}
-        for name in os.listdir(folder_fd):
-            try:
-                inside[name] = _LISTED(os.lstat(name, dir_fd=folder_fd))
-            except FileNotFoundError:
-                continue  # a program works in the folder
+        try:
+            names = self.files.names(path)
+        except PermissionError:
+            if is_ahead:
+                raise
+            self.unlisted.append(path)
+            names = self._names_in_version(path)
+        inside: _Folder = {}
+        with contextlib.suppress(PermissionError):  # the change set reports the entries
+            folder_fd = self.files.folder(path)
+            for name in names:
+                try:
+                    inside[name] = _LISTED(os.lstat(name, dir_fd=folder_fd))
+                except FileNotFoundError:
+                    continue  # a program works in the folder
         return inside
+
+    def _names_in_version(self, folder: str) -> list[str]:
+        if self._by_folder is None:
+            self._by_folder = {}
+            for above, names, _ in in_runs(self.version.entries):
+                self._by_folder.setdefault(above, []).extend(names)
+        return self._by_folder.get(folder, [])
 
     def with_content(self, content: int) -> Iterator[int]:
         """The indexes of the entries that have this value in `contents`."""
@@ -202,20 +229,52 @@ class Survey:
         """The path by which the mark knows an entry."""
         return entry.path if self.is_tree else ""
 
-    def is_touched(self, status: os.stat_result) -> bool | None:
-        """Whether a file has changed in any way since it was marked; None if that is not known."""
-        return status.st_ctime_ns > self._marked_ns if self._marked_ns else None
+    def seems_own(self, path: str, status: os.stat_result, link_target: str) -> bool:
+        """Whether strew put this file, folder or link there. A file may still be edited."""
+        if stat.S_ISREG(status.st_mode):
+            return self.mark.resembles(path, status.st_size, status.st_mtime_ns)
+        return self.mark.has(path, status, link_target)
 
-    def hides_edit(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file that fits the mark may have been edited all the same. A new hard link
-        also changes the ctime, and that name keeps the content."""
-        is_single = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
-        return self.mark.needs_inodes and is_single and not self.is_unedited(path, status)
+    def is_untouched(self, path: str, status: os.stat_result) -> bool:
+        """Whether a regular file has not changed in any way since it was marked."""
+        return status.st_ctime_ns <= self._marked_ns and self.mark.knows_file(path, status)
 
-    def is_unedited(self, path: str, status: os.stat_result) -> bool:
-        """Whether a file that fits the mark has no edit whose time was set back: its ctime is no
-        later than that in the mark, or else than that of the target, which a merge changes last."""
-        return status.st_ctime_ns <= (self._marked_ns or self._root_changed_ns)
+    def is_edited(self, path: str, status: os.stat_result) -> bool | None:
+        """Whether what `seems_own` has an edit whose time was set back; None if it may have. It is
+        read only if its inode or its ctime has changed."""
+        if not stat.S_ISREG(status.st_mode):
+            return False
+        if (is_untouched := self.is_untouched(path, status)) and self.mark.changed_ns:
+            return False
+        if (is_intact := self._has_installed_content(path)) is not None:
+            return not is_intact
+        # a new hard link also changes the ctime, and that name keeps the content
+        is_linked = status.st_nlink > 1 and self.mark.has_file(path, status)
+        return False if is_untouched or is_linked else None
+
+    @cached_property
+    def _has_installed_content(self) -> Callable[[str], bool | None]:
+        try:
+            from strew.store.merge.installed import InstalledContent
+        except ImportError:  # a host without strew cannot read a manifest
+            return lambda path: None
+        return InstalledContent(self.files, self.mark, self.installed).has
+
+    def is_of_other_target(self, path: str, status: os.stat_result) -> bool:
+        """Whether strew put a file there for a target inside or above this one, and nobody has
+        touched it since."""
+        top = whole = f"{self.place.root}/{path}" if path else self.place.root
+        while top != "/":
+            if top != self.place.root:
+                if (mark := self._other_marks.get(top)) is None:
+                    mark = TargetPaths(top, top, "").read_mark()
+                if top != whole:
+                    self._other_marks[top] = mark
+                is_untouched = status.st_ctime_ns <= mark.changed_ns
+                if is_untouched and mark.has_file(whole[len(top) + 1 :], status):
+                    return True
+            top = os.path.dirname(top)
+        return False
 
 
 def has_holes(files: Tree, entry: Entry) -> bool:

@@ -89,7 +89,10 @@ class TargetPaths(NamedTuple):
     def write_mark(self, mark: Mark) -> None:
         """Give the target this mark, and no other. Raises OSError if it cannot be written."""
         with folder_of(self.anchor) as (folder_fd, name):
-            mark.write(folder_fd, name, name)
+            if kind_at(self.root) == "dir":
+                mark.write(folder_fd, name, name)
+            else:  # no manifest could tell later that it is unedited
+                mark.write_checked(folder_fd, name, name, tries=4)
         for other in self.anchors[1:]:
             with contextlib.suppress(OSError), folder_of(other) as (folder_fd, name):
                 remove_in(folder_fd, hidden.of_inode(name, os.lstat(other).st_ino, hidden.MARK))

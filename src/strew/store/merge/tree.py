@@ -14,8 +14,9 @@ from strew.store.system.folders import (
     OPEN_SAFELY,
     OWNER_FOLDER,
     OpenFolders,
-    give_open_mode,
+    give_mode,
     open_folder,
+    opened_folder,
 )
 from strew.store.system.posix import disk_error
 
@@ -44,7 +45,7 @@ class Tree:
         """An open folder, good until the next call; '' is the top."""
         if self._folders is None:
             self._folders = OpenFolders(
-                with_inode(open_folder(self._top), self.inode * self.is_tree)
+                with_inode(open_folder(self._top, is_listed=False), self.inode * self.is_tree)
             )
         try:
             return self._folders.open(path)
@@ -69,7 +70,7 @@ class Tree:
             self._unlocked, status = folder, os.fstat(folder_fd)
             if status.st_mode & OWNER_FOLDER != OWNER_FOLDER and status.st_uid == os.geteuid():
                 self._modes[folder] = stat.S_IMODE(status.st_mode)
-                give_open_mode(folder_fd, self._modes[folder] | OWNER_FOLDER)
+                give_mode(folder_fd, ".", self._modes[folder] | OWNER_FOLDER)
         return folder_fd, name
 
     def status(self, path: str) -> os.stat_result | None:
@@ -81,6 +82,11 @@ class Tree:
             if error.errno not in NOT_THERE:
                 raise
             return None
+
+    def names(self, path: str) -> list[str]:
+        """The names in a folder. Raises PermissionError if this user may only search it."""
+        with opened_folder(self.folder(path), "") as folder_fd:
+            return os.listdir(folder_fd)
 
     def link_target(self, path: str) -> str:
         """readlink(2) of an entry."""
@@ -108,7 +114,7 @@ class Tree:
             return
         for folder, mode in self._modes.items():
             with contextlib.suppress(OSError):  # it was removed
-                give_open_mode(self._folders.open(folder), mode)
+                give_mode(self._folders.open(folder), ".", mode)
         os.close(self._folders.open(""))
         self._folders, self._unlocked, self._modes = None, None, {}
 

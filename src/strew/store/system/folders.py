@@ -14,6 +14,7 @@ import stat
 from collections.abc import Callable, Iterable, Iterator
 
 from strew.store.system.linux import O_PATH, system_call
+from strew.store.system.posix import sync_folder
 
 OPEN_SAFELY = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 """Flags for all files below a root: do not follow links, and do not block on a FIFO."""
@@ -26,7 +27,7 @@ _STEP = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
 _RENAME_EXCHANGE = 2
 
 _NO_EXCHANGE = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM, errno.EXDEV)
-_NO_METADATA = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
+NO_METADATA = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 """Errors of chmod(2), chown(2), utimensat(2) and setxattr(2) on file systems that do not keep what
 they set."""
 
@@ -47,18 +48,35 @@ REMOVE_TRIES = 16
 """Limit for retries if another process keeps replacing a file."""
 
 
-def open_folder(path: str) -> int:
+def open_folder(path: str, *, is_listed: bool = True) -> int:
     """Open a folder by an absolute path without links. Raises OSError if it cannot be opened, with
-    ENOTDIR for a link."""
+    ENOTDIR for a link. Unless it `is_listed`, the right to search it suffices."""
     steps = [step for step in path.split("/") if step]
     fd = os.open("/", _STEP if steps else OPEN_FOLDER)
     for number, step in enumerate(steps, 1):
         try:
-            below = os.open(step, OPEN_FOLDER if number == len(steps) else _STEP, dir_fd=fd)
+            if number < len(steps):
+                below = os.open(step, _STEP, dir_fd=fd)
+            else:
+                below = (
+                    os.open(step, OPEN_FOLDER, dir_fd=fd) if is_listed else enter_folder(fd, step)
+                )
         finally:
             os.close(fd)
         fd = below
     return fd
+
+
+def enter_folder(folder_fd: int, name: str) -> int:
+    """Open a folder. One that may only be searched is open for the calls that take a name."""
+    try:
+        return os.open(name, OPEN_FOLDER, dir_fd=folder_fd)
+    except PermissionError:
+        fd = os.open(name, _STEP, dir_fd=folder_fd)
+        if os.access(".", os.X_OK, dir_fd=fd, effective_ids=True):
+            return fd
+        os.close(fd)
+        raise
 
 
 def open_below(folder_fd: int, path: str) -> int:
@@ -144,7 +162,7 @@ class OpenFolders:
             same += 1
         self._close(same)
         for step in steps[same:]:
-            self._fds.append(os.open(step, OPEN_FOLDER, dir_fd=self._fds[-1]))
+            self._fds.append(enter_folder(self._fds[-1], step))
             self._steps.append(step)
         self._path = path
         return self._fds[-1]
@@ -170,9 +188,22 @@ def folder_of(path: str) -> Iterator[tuple[int, str]]:
     """The open parent folder of a path, and the name in it. Raises OSError if the folder cannot be
     opened."""
     parent, name = os.path.split(path)
-    fd = open_folder(parent)
+    fd = open_folder(parent, is_listed=False)
     try:
         yield fd, name
+    finally:
+        os.close(fd)
+
+
+def flush_folder(folder_fd: int) -> bool:
+    """`sync_folder`, also for a folder that may only be searched, which fsync(2) does not take."""
+    try:
+        fd = os.open(".", OPEN_FOLDER, dir_fd=folder_fd)
+    except PermissionError:
+        os.sync()
+        return True
+    try:
+        return sync_folder(fd)
     finally:
         os.close(fd)
 
@@ -181,7 +212,7 @@ def inherited(folder_fd: int) -> tuple[int | None, bytes]:
     """The group and the access control list that new files get from a folder."""
     status = os.fstat(folder_fd)
     try:
-        access = os.getxattr(folder_fd, "system.posix_acl_default")
+        access = os.getxattr(f"/proc/self/fd/{folder_fd}", "system.posix_acl_default")
     except OSError as error:
         if error.errno not in (*NO_ATTRIBUTE, errno.EACCES, errno.EPERM):  # some mounts hide all
             raise
@@ -226,7 +257,7 @@ def is_kept(set_metadata: Callable[[], None]) -> bool:
     try:
         set_metadata()
     except OSError as error:
-        if error.errno not in _NO_METADATA:
+        if error.errno not in NO_METADATA:
             raise
         return False
     return True

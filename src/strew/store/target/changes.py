@@ -6,7 +6,8 @@
     unreadable   has another time; the disk cannot read    kept               a copy is kept
     user's       anything else: edited, replaced, added    kept               a copy is kept
 
-Nothing about edits is stored. Content is hashed only if the mark does not fit."""
+Nothing about edits is stored. Content is hashed only if the mark does not fit, or the ctime is
+later than the mark's: the time of an edit may have been set back."""
 
 import contextlib
 import os
@@ -36,9 +37,12 @@ class Changes:
 
     def __init__(self, mark: Mark | None, copy: LocalCopy | None = None) -> None:
         """`mark`: the one found with the files. `copy`: what the index knows of them. Without it
-        content cannot be compared, and a file that was only touched is a user's."""
+        content cannot be compared: a file that was only touched is a user's, and a ctime says
+        nothing, as strew's own links and renames change it."""
         self._found = mark
         self._copy = copy
+        self._verdicts: dict[int, bool | None] = {}
+        """Whether each chunk is intact that was hashed because of a ctime."""
         self._is_amended = False
         if copy is not None:
             self._manifest = copy.manifest
@@ -64,15 +68,20 @@ class Changes:
         manifest = self._manifest
         if found is not None:
             file = next((entry for entry in manifest.entries if entry.kind == "file"), None)
-            if found.needs_inodes or file is None or file.time_ns is None:
+            if found.has_inodes or file is None or file.time_ns is None:
                 return found
             path = file.path if manifest.is_tree else ""
-            if not found.has_published_time(path, file.size_bytes, file.time_ns):
+            if not found.resembles(path, file.size_bytes, file.time_ns):
                 return found
         # With published times no file is sure: a user's may have the same time, and the inode of
         # one that was deleted.
         sure = copy.have.bits & ~copy.unsure.bits if manifest.root.time_ns is None else 0
         return Mark.from_signatures(manifest, copy.signatures, Bitfield(copy.have.size, sure))
+
+    @property
+    def entry_count(self) -> int:
+        """About how many files the mark has. Each has three hashes."""
+        return len(self.mark) // 3
 
     def by_mark_only(self) -> "Changes":
         """A comparison with what this one has learnt, which hashes nothing. It is for files that
@@ -90,9 +99,58 @@ class Changes:
 
     def judge(self, path: str, status: os.stat_result, link_target: str = "") -> Ownership:
         """The verdict on a file, folder or link."""
-        if self.mark.has(path, status, link_target):
+        if not self.mark.has(path, status, link_target):
+            return self.judge_content(path, status)
+        if self.is_quiet(status) or self._is_unedited(path):
             return Ownership.OURS
-        return self.judge_content(path, status)
+        self.mark.disown(path, status)
+        self._is_amended = True
+        return Ownership.USERS
+
+    def is_quiet(self, status: os.stat_result) -> bool:
+        """Whether the ctime of something rules out an edit whose time was set back."""
+        if self._copy is None or self._copy.kind == "held" or not stat.S_ISREG(status.st_mode):
+            return True
+        return self._found is not None and status.st_ctime_ns <= self._found.changed_ns
+
+    def _is_unedited(self, path: str) -> bool:
+        """Whether a file has its published content. Many small files may share one chunk."""
+        assert self._copy is not None
+        copy, manifest, verdicts = self._copy, self._manifest, self._verdicts
+        try:
+            index = manifest.find(path) if manifest.is_tree else 0
+        except KeyError:
+            return False
+        if (entry := manifest.entries[index]).kind == "hard":
+            index = manifest.find(entry.target)
+        chunks = manifest.chunks_of_file(index)
+        verdicts.update(copy.check(manifest, [each for each in chunks if each not in verdicts]))
+        wrong = [chunk for chunk in chunks if verdicts[chunk] is False]
+        are_explained = (self._has_changed_neighbour(chunk, index) for chunk in wrong)
+        return not wrong or (
+            (len(wrong) < len(chunks) or index in copy.linked) and all(are_explained)
+        )
+
+    def _has_changed_neighbour(self, chunk: int, entry_index: int) -> bool:
+        """Whether a chunk of a file also lies in one that is gone or does not fit the mark, which
+        explains a wrong digest."""
+        assert self._copy is not None
+        manifest, placement = self._manifest, self._copy.placement
+        others = {span.entry_index for span in manifest.spans(chunk)} - {entry_index}
+        paths = (manifest.entries[index].path for index in others)
+        try:
+            return not all(self.mark.has_file(path, placement.stat(path)) for path in paths)
+        except (FileNotFoundError, NotADirectoryError):
+            return True
+
+    def mode_for(self, path: str, published: int, found: int) -> int:
+        """`Mark.mode_for`. The index has the permissions that an earlier format lacks."""
+        if not self.mark.has_modes and self._copy is not None:
+            with contextlib.suppress(KeyError):
+                manifest = self._manifest
+                entry = manifest.entries[manifest.find(path)] if path else manifest.root
+                self.mark.add_mode(path, entry.mode)
+        return self.mark.mode_for(path, published, found)
 
     def judge_content(self, path: str, status: os.stat_result) -> Ownership:
         """The verdict on a file by its content. If that is the published one, the mark gets the
@@ -131,7 +189,9 @@ class Changes:
         signatures = self._copy.signatures if self._copy is not None else None
         if signatures is None or not self or status.st_size != size_bytes:
             return False
-        return is_signed(signatures, entry_index, status)
+        return is_signed(signatures, entry_index, status) and (
+            self.is_quiet(status) or self._is_unedited(self._manifest.entries[entry_index].path)
+        )
 
     def is_ours(self, folder_fd: int, name: str, path: str) -> bool:
         """Whether strew may delete what has this name in an open folder. Raises OSError if the file

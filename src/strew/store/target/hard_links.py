@@ -30,6 +30,7 @@ from strew.store.system.folders import OpenFolders
 from strew.store.system.signatures import SIGNATURE_WORDS, sign, signatures_of, words_of
 from strew.store.target.changes import Changes
 from strew.store.target.mark import mark_at
+from strew.store.target.shape import is_stricter
 
 COMPARED_BYTES_MAX = 64 * 1024
 """Files up to this size are also shared if their content may have changed, but not their size and
@@ -128,6 +129,7 @@ class FileLinker(Linker):
             statuses = self._folders.statuses(folder, names)
             found, known = signatures_of(statuses), self._compared.files[index] - 1
             is_intact = found == before[words_of(known, len(names))]
+            is_intact = is_intact and all(map(self._changes.is_quiet, statuses))
             if not (is_intact and all(map(self._fits, entries, statuses))):
                 return False
             old_fd, new_fd = self._folders.open(folder), new_folders.open(folder)
@@ -188,8 +190,12 @@ class FileLinker(Linker):
         parent, _, name = entry.path.rpartition("/")
         old_fd, link = self._folders.open(parent), replace_by_link if replaces else link_same
         status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
-        is_intact = self._changes.is_known_intact(abs(known) - 1, entry.size_bytes, status)
-        may_link = is_intact and self._fits(entry, status)
+        is_alike = not self._is_stored and self._old.entries[abs(known) - 1].mode == entry.mode
+        may_link = self._fits(entry, status, may_be_stricter=is_alike) and (
+            self._changes.is_known_intact(abs(known) - 1, entry.size_bytes, status)
+        )
+        if may_link and known < 0:
+            self._old_copy.linked.add(-known - 1)
         return status if may_link and link(old_fd, name, folder_fd, name) else None
 
     def _link_elsewhere(
@@ -206,9 +212,10 @@ class FileLinker(Linker):
             name = entry.path.rpartition("/")[2]
             return status if link_same(old_fd, old_name, folder_fd, name) else None
 
-    def _fits(self, entry: Entry, status: os.stat_result) -> bool:
+    def _fits(self, entry: Entry, status: os.stat_result, *, may_be_stricter: bool = False) -> bool:
+        mode, published = stat.S_IMODE(status.st_mode), entry.mode & MODE_MASK
         return (
-            stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
+            (mode == published or (may_be_stricter and is_stricter(mode, published)))
             and status.st_uid == self._user
             and status.st_size == entry.size_bytes
             and entry.owner is None

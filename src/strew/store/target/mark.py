@@ -1,13 +1,14 @@
 """The mark: a record of the files that strew installed, stored with them, independent of the data
 folder.
 
-A mark has 8 bytes per entry: a hash of its path and, for files, of length and modification time. So
-it tells whether a file was changed, added or replaced. It is an extended attribute of the installed
-file or folder, set before the swap, so that both appear in one step. If the file system has no
-attributes (FAT, SMB) or the mark is too large (4 KiB on ext4, about 500 entries), it is a hidden
-file beside the target, with the inode in its name.
+A mark has hashes of 8 bytes. For a file they cover its path with its length and modification time,
+the same with its inode, and its published permissions. So a mark tells whether a file was changed,
+added or replaced, and whether the user or the publisher has changed its permissions. A program can
+set the time back, so a mark also has a ctime: a file with a later one is judged by its content.
 
-If times were published, other files may have the same. Then a mark also has hashes with the inodes.
+It is an extended attribute of the installed file or folder, set before the swap, so that both
+appear in one step. If the file system has no attributes (FAT, SMB) or the mark is too large (4 KiB
+on ext4, about 160 files), it is a hidden file beside the target, with the inode in its name.
 
 A mark also has hashes of the artifact's id and of the name with which it was published, unless it
 is from a version before 0.2.0.
@@ -18,7 +19,8 @@ nothing. If that record has a name, all of strew's files came by `get` of this n
 whose paths the mark has as foreign.
 
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
-is the same. The inodes are others then, also that of the target, so they are not compared."""
+is the same. The inodes are others then, also that of the target, so they are not compared. The
+marks of version 0.3.0 and earlier may lack inodes and the ctime, and have no permissions."""
 
 from __future__ import annotations
 
@@ -29,6 +31,7 @@ import itertools
 import os
 import stat
 import sys
+import time
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
@@ -41,11 +44,12 @@ from strew.store.system.folders import (
     OPEN_SAFELY,
     chmod_in,
     folder_of,
+    is_kept,
     kind_at,
     remove_in,
 )
 from strew.store.system.linux import O_PATH
-from strew.store.system.signatures import SIGNATURE_WORDS, WORD
+from strew.store.system.signatures import SIGNATURE_WORDS, WORD, signature_of
 from strew.store.target import hidden
 
 if TYPE_CHECKING:
@@ -61,8 +65,14 @@ with contextlib.suppress(TypeError, ValueError):  # FIPS mode has no BLAKE2, and
     hashlib.blake2b(digest_size=8)
     _HASHES[b"strew\x01"] = partial(hashlib.blake2b, digest_size=8)
 
-_MARK_BYTES_MAX = 64 << 20
-"""The size limit of a mark. Two million entries take 16 to 48 MB."""
+_MARK_BYTES_MAX = 128 << 20
+"""The size limit of a mark. Two million entries take 48 MB, and a manifest may follow."""
+
+_PERMISSIONS = 0o777
+
+_AHEAD_NS = 2_000_000
+"""Writing the attribute of a single file changes its ctime, so the ctime in that mark lies this far
+ahead. If the write takes longer, the file is later judged by its content."""
 
 UNFINISHED = "unfinished"
 """The artifact in the mark of a folder that has files of two versions."""
@@ -87,9 +97,9 @@ class MarkedArtifact(NamedTuple):
     manifest: bytes = b""
     name_digest: str = ""
     changed_ns: str = ""
-    """The latest ctime of a folder's files after the merge. Released versions ignore it."""
+    """The ctime up to which files are as the mark has them."""
     runs: bytes = b""
-    """The digests of strew.store.merge.runs, which they ignore too."""
+    """The digests of strew.store.merge.runs, which released versions ignore."""
 
     @classmethod
     def of(
@@ -118,12 +128,12 @@ class Mark:
     """The entries that strew installed. An empty mark means: found at its path, not installed by
     strew, so nothing may be deleted."""
 
-    __slots__ = ("_accepted", "_is_sorted", "_stamps", "header", "needs_inodes", "record")
+    __slots__ = ("_accepted", "_is_sorted", "_stamps", "has_inodes", "header", "record")
 
-    def __init__(self, stamps: Iterable[int] = (), *, needs_inodes: bool = False) -> None:
+    def __init__(self, stamps: Iterable[int] = ()) -> None:
         self.header = _HEADER
-        self.needs_inodes = needs_inodes
-        """Whether files are compared by their inodes, too."""
+        self.has_inodes = True
+        """False for a mark that was copied, and for some of version 0.3.0 and earlier."""
         # A set would take eight times as much memory: trees have millions of files.
         self._stamps, self._is_sorted = array("Q", stamps), False
         self._accepted: set[int] = set()
@@ -135,9 +145,9 @@ class Mark:
     ) -> Mark:
         """The mark of an artifact with these file signatures. With `have`, without files that lack
         chunks of it or have another length."""
-        has_times = manifest.root.time_ns is not None
-        mark = cls(needs_inodes=has_times)
+        mark = cls()
         stamps = mark._stamps
+        stamps.append(mark._mode_stamp("", manifest.root.mode))
         stamps.extend((mark._stamp("root", ""), mark._stamp("name", manifest.name)))
         stamps.extend((mark._stamp("artifact", ""), mark._stamp("artifact", manifest.id)))
         columns = (signatures[word::SIGNATURE_WORDS] for word in range(SIGNATURE_WORDS))
@@ -152,11 +162,22 @@ class Mark:
                     continue
                 path = entry.path if manifest.is_tree else ""
                 stamps.append(mark._file_stamp(path, size_bytes, time_ns))
-                if has_times:
-                    stamps.append(mark._file_stamp(path, size_bytes, time_ns, inode))
+                stamps.append(mark._file_stamp(path, size_bytes, time_ns, inode))
             else:
                 stamps.append(mark._stamp(entry.kind, entry.path, entry.target))
+            if entry.kind in ("file", "dir") and manifest.is_tree:
+                stamps.append(mark._mode_stamp(entry.path, entry.mode))
         return mark
+
+    @property
+    def changed_ns(self) -> int:
+        """The ctime up to which files are as the mark has them; 0 if it does not tell."""
+        return int(self.record.changed_ns) if self.record.changed_ns.isdecimal() else 0
+
+    @property
+    def has_modes(self) -> bool:
+        """Whether the mark is of a format that has permissions."""
+        return self.header == _HEADER
 
     def __bool__(self) -> bool:
         return bool(self._stamps or self._accepted)
@@ -178,8 +199,8 @@ class Mark:
 
     def copy(self) -> Mark:
         """A mark with the same entries, and without a record."""
-        mark = Mark(needs_inodes=self.needs_inodes)
-        mark.header = self.header
+        mark = Mark()
+        mark.header, mark.has_inodes = self.header, self.has_inodes
         mark._stamps, mark._accepted = self._stamps, self._accepted.copy()
         return mark
 
@@ -198,12 +219,27 @@ class Mark:
     def has_time(self, path: str, size_bytes: int, status: os.stat_result) -> bool:
         """Whether a file that had this many bytes was not written to since, whatever its length is
         now: disks cut files off, and set no time."""
-        inode = status.st_ino if self.needs_inodes else 0
+        inode = status.st_ino if self.has_inodes else 0
         return self._has(self._file_stamp(path, size_bytes, status.st_mtime_ns & WORD, inode))
 
-    def has_published_time(self, path: str, size_bytes: int, time_ns: int) -> bool:
-        """Whether the mark has a file of this length and published time, whatever its inode."""
+    def resembles(self, path: str, size_bytes: int, time_ns: int) -> bool:
+        """Whether strew put a file of this length and time there, whatever its inode."""
         return self._has(self._file_stamp(path, size_bytes, time_ns & WORD))
+
+    def has_mode(self, path: str, mode: int) -> bool:
+        """Whether a file or folder was published with these permissions."""
+        return self._has(self._mode_stamp(path, mode))
+
+    def mode_for(self, path: str, published: int, found: int) -> int:
+        """The permissions for a path that is `published` with one mode, and `found` with this
+        st_mode. Those of the user stay, as with `rsync -r`, unless the published ones have changed.
+        Then the group and others get nothing that the user may have taken from them."""
+        wanted, is_folder = published & _PERMISSIONS, stat.S_ISDIR(found)
+        if (found := found & _PERMISSIONS) == wanted or self.has_mode(path, found):
+            return wanted
+        if self.has_mode(path, wanted):
+            return found & (wanted | 0o077) if is_folder else found  # a kill leaves it writable
+        return no_wider(wanted, found, is_folder=is_folder)
 
     def has_link(self, path: str, target: str) -> bool:
         """Whether strew put a link there that leads to `target`."""
@@ -237,7 +273,7 @@ class Mark:
 
     def is_own(self, path: str, time_ns: int, inode: int, size_bytes: int) -> bool | None:
         """Whether strew put a regular file there, or found it; None if it is unknown or changed."""
-        stamp = self._file_stamp(path, size_bytes, time_ns & WORD, self.needs_inodes and inode)
+        stamp = self._file_stamp(path, size_bytes, time_ns & WORD, self.has_inodes and inode)
         if stamp in self._accepted or self._is_written(stamp):
             return True
         return False if self._has(self._found_stamp(path, time_ns, inode, size_bytes)) else None
@@ -257,8 +293,11 @@ class Mark:
             self._accepted.add(self._found_stamp(path, time_ns, inode, size_bytes))
             return
         self._accepted.add(self._file_stamp(path, size_bytes, time_ns))
-        if self.needs_inodes:
-            self._accepted.add(self._file_stamp(path, size_bytes, time_ns, inode))
+        self._accepted.add(self._file_stamp(path, size_bytes, time_ns, inode))
+
+    def add_mode(self, path: str, mode: int) -> None:
+        """Add the published permissions of a file or folder."""
+        self._accepted.add(self._mode_stamp(path, mode))
 
     def add_foreign(self, path: str) -> None:
         """Note that a file or link of strew's did not come by the name in the record."""
@@ -274,9 +313,17 @@ class Mark:
 
     def accept(self, path: str, status: os.stat_result) -> None:
         """Take a file for ours although its time changed: its content did not."""
+        self.add_file(path, signature_of(status))
+
+    def disown(self, path: str, status: os.stat_result) -> None:
+        """Take a file for a user's although it fits the mark: its content has changed."""
+        self.unpack()
         for inode in (0, status.st_ino):
             time_ns = status.st_mtime_ns & WORD
-            self._accepted.add(self._file_stamp(path, status.st_size, time_ns, inode))
+            self._accepted.discard(self._file_stamp(path, status.st_size, time_ns, inode))
+
+    def _mode_stamp(self, path: str, mode: int) -> int:
+        return self._stamp("mode", path, str(mode & _PERMISSIONS))
 
     def _root_stamp(self, status: os.stat_result) -> int:
         """The stamp of the root, which only marks with inodes have. A copy of the root has the
@@ -304,12 +351,30 @@ class Mark:
         position = bisect_left(self._stamps, stamp)
         return position < len(self._stamps) and self._stamps[position] == stamp
 
+    def write_checked(self, folder_fd: int, name: str, target_name: str, tries: int = 1) -> None:
+        """`write`, for files that are as the mark has them at this moment. The ctime is taken from
+        their disk, whose clock may be another machine's. Each of the `tries` for a single file
+        allows four times as long for the write."""
+        status = os.lstat(name, dir_fd=folder_fd)
+        times = status.st_atime_ns, status.st_mtime_ns
+        is_kept(lambda: os.utime(name, ns=times, dir_fd=folder_fd, follow_symlinks=False))
+        is_file = not stat.S_ISDIR(status.st_mode)
+        for number in range(tries):
+            changed_ns = os.lstat(name, dir_fd=folder_fd).st_ctime_ns
+            changed_ns += is_file * _AHEAD_NS * 4**number
+            self.record = self.record._replace(changed_ns=str(changed_ns))
+            self.write(folder_fd, name, target_name)
+            if os.lstat(name, dir_fd=folder_fd).st_ctime_ns <= changed_ns:
+                break
+        if is_file:
+            time.sleep(_AHEAD_NS / 1e9)  # so that a later edit has a later ctime
+
     def write(self, folder_fd: int, name: str, target_name: str) -> None:
         """Mark the file or folder `name`, which has or will have the name `target_name`. Raises
         OSError if the mark cannot be written."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         words, added = self._stamps[:], list(self._accepted)
-        if self.needs_inodes and self._root_stamp(status) not in self._accepted:
+        if self and self.has_inodes and self._root_stamp(status) not in self._accepted:
             added.append(self._root_stamp(status))
         words.fromlist(list(itertools.filterfalse(self._is_written, added)) if words else added)
         if sys.byteorder == "big":
@@ -365,8 +430,14 @@ class Mark:
             words.byteswap()
         mark = cls(words)
         mark.header, mark.record = header, record
-        mark.needs_inodes = mark._root_stamp(status) in words
+        mark.has_inodes = mark._root_stamp(status) in words
         return mark
+
+
+def no_wider(mode: int, found: int, *, is_folder: bool) -> int:
+    """A mode without what the group and others lack in the one that was `found`. Those who may read
+    a file may also execute it."""
+    return mode & (found | ~0o077 | (0 if is_folder else (found & 0o044) >> 2))
 
 
 def mark_at(root: str) -> Mark | None:

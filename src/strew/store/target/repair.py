@@ -18,6 +18,7 @@ from strew.store.system.folders import (
     OPEN_SAFELY,
     exchange,
     folder_of,
+    give_open_mode,
     give_time,
     is_kept,
     unlocked,
@@ -56,16 +57,18 @@ def begin(copy: LocalCopy) -> None:
         assert copy.signatures is not None
         time_ns = copy.signatures[index * SIGNATURE_WORDS]
         if copy.kind != "held" and time_ns <= _TIME_NS_MAX:
-            inode = _create_again(folder_fd, entry.path.rpartition("/")[2], time_ns)
-            if inode and entry.time_ns is not None:
+            inode = _create_again(folder_fd, entry, time_ns)
+            if inode:
                 created[entry.path] = inode
         return False
 
     with as_disk_errors("repair", copy.root):
-        copy.notes += shape.make_writable(placement, copy.manifest, create_deleted)
+        copy.notes += shape.make_writable(
+            placement, copy.manifest, create_deleted, keeps_stricter=True
+        )
         if placement.promise is not None:
             placement.promise.left_bytes = placement.unallocated_bytes(copy.manifest, copy.lacks)
-    _add_to_mark(copy, created)
+    _amend_mark(copy, created)
     copy.advance(CopyEvent.REPAIR_BEGUN)
 
 
@@ -210,27 +213,28 @@ def _keep_file(folder_fd: int, name: str) -> str:
     return aside
 
 
-def _create_again(folder_fd: int, name: str, time_ns: int) -> int:
+def _create_again(folder_fd: int, entry: Entry, time_ns: int) -> int:
     """Create a file that a user deleted, with the time that it had. Returns its inode; 0 if there
     is one."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
     try:
-        fd = os.open(name, flags, 0o600, dir_fd=folder_fd)
+        fd = os.open(entry.path.rpartition("/")[2], flags, 0o600, dir_fd=folder_fd)
     except FileExistsError:
         return 0
     try:
+        give_open_mode(fd, entry.mode & 0o777 | 0o600)  # a stricter one would pass for the user's
         give_time(fd, time_ns)
         return os.fstat(fd).st_ino
     finally:
         os.close(fd)
 
 
-def _add_to_mark(copy: LocalCopy, created: dict[str, int]) -> None:
-    """Add files that were created again, given with their inodes, to a mark with inodes. Otherwise
-    they would count as edited after an interruption."""
-    mark = mark_at(copy.root) if created else None
-    if not mark or not mark.needs_inodes:
+def _amend_mark(copy: LocalCopy, created: dict[str, int]) -> None:
+    """Let the mark ignore ctimes until the repair ends, and add the files that were created again,
+    given with their inodes. Otherwise its files would count as edited after an interruption."""
+    if copy.is_cached or not (mark := mark_at(copy.root)):
         return
+    mark.record = mark.record._replace(changed_ns=str(_TIME_NS_MAX))
     with contextlib.suppress(OSError), folder_of(copy.root) as (folder_fd, name):
         for path, inode in created.items():
             status = copy.placement.stat(path)

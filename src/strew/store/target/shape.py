@@ -1,11 +1,12 @@
 """Files, folders, modes and links of an artifact: created for its chunks, completed at the end, and
 checked.
 
-Modes are those published, regardless of the umask; a manifest cannot contain setuid, setgid and
-sticky bits. Files belong to the user who runs strew. The group is inherited from the parent folder:
-its setgid bit is kept for all folders below."""
+Modes are those published, regardless of the umask, unless a user has made them stricter. A manifest
+cannot contain setuid, setgid and sticky bits. Files belong to the user who runs strew. The group is
+inherited from the parent folder: its setgid bit is kept for all folders below."""
 
 import contextlib
+import errno
 import os
 import stat
 from array import array
@@ -47,6 +48,7 @@ from strew.store.system.posix import (
 )
 from strew.store.system.signatures import SIGNATURE_WORDS
 from strew.store.target import hidden
+from strew.store.target.mark import no_wider
 
 _PREALLOCATE_BYTES_MIN = 1024 * 1024
 """The minimum size of a file that is preallocated. For ten thousand small files, preallocation
@@ -59,7 +61,9 @@ _ENTRIES_LOOKED_AT = 4096
 _KIND_ON_DISK = {"file": "file", "hard": "file", "dir": "dir", "link": "other"}
 """What `kind_in` says of an entry in its place."""
 
-_OWNER_FILE = 0o600
+_OWNER_FILE, _OWNER_READS = 0o600, 0o500
+
+_FORMATS = {"file": stat.S_IFREG, "dir": stat.S_IFDIR}
 
 
 HasFile = Callable[[int, Entry, int], bool]
@@ -85,10 +89,12 @@ def create_files(
     *,
     is_resumed: bool = False,
     only: Iterable[int] | None = None,
+    keeps_stricter: bool = False,
 ) -> None:
     """Make a tree's folders and files of full length; those that are there stay. `has_file` may put
     a file there itself, given its entry and open folder. In a `.part` that `is_resumed`, files that
     also have another name are replaced: it may be that of an old version. `only` selects entries.
+    With `keeps_stricter`, what is there is not opened to more users.
 
     Raises UsageError if the disk cannot have an entry, such as a link on FAT, and OSError if one
     cannot be created."""
@@ -105,14 +111,16 @@ def create_files(
                 continue
             with as_refusals(entry):
                 if entry.kind == "dir":
-                    _create_folder(folder_fd, name, entry)
+                    _create_folder(folder_fd, name, _mode(folder_fd, name, entry, keeps_stricter))
                 elif entry.kind == "link":  # one shows before the download whether there can be any
                     _make_link(folder_fd, name, entry.target)
                     has_links = True
                 else:
                     if is_resumed:
                         _remove_linked(folder_fd, name)
-                    _create_file(folder_fd, name, entry)
+                    _create_file(
+                        folder_fd, name, entry, _mode(folder_fd, name, entry, keeps_stricter)
+                    )
     finally:
         folders.close()
 
@@ -123,7 +131,11 @@ def is_created_late(entry: Entry) -> bool:
 
 
 def apply_metadata(
-    placement: Placement, manifest: Manifest, *, keeps_owners: bool = False
+    placement: Placement,
+    manifest: Manifest,
+    *,
+    keeps_owners: bool = False,
+    keeps_stricter: bool = False,
 ) -> set[str]:
     """Set what would prevent writing, or changes with it: links, modes, times, and owners and
     attributes if this machine `keeps_owners`. Returns what the file system does not keep. Raises
@@ -144,12 +156,63 @@ def apply_metadata(
                     if _make_hard_link(placement, root_fd, folder_fd, name, entry.target):
                         continue
                     entry = manifest.entries[manifest.find(entry.target)]  # of which it is a copy
-                not_kept |= _apply_metadata(folder_fd, name, entry, keeps_owners)
+                not_kept |= _apply_metadata(folder_fd, name, entry, keeps_owners, keeps_stricter)
         finally:
             folders.close()
             os.close(root_fd)
     with folder_of(placement.root) as (folder_fd, name):
-        return not_kept | _apply_metadata(folder_fd, name, manifest.root, keeps_owners)
+        return not_kept | _apply_metadata(
+            folder_fd, name, manifest.root, keeps_owners, keeps_stricter
+        )
+
+
+def keep_stricter_modes(
+    placement: Placement, manifest: Manifest, old: str, mode_for: Callable[[str, int, int], int]
+) -> bool:
+    """Give a finished download the stricter modes that users have set in the version that it
+    replaces at `old`; see `Mark.mode_for`. Shared files have them. Returns whether any was
+    changed."""
+
+    def keep(old_fd: int, old_name: str, path: str, entry: Entry) -> bool:
+        found = os.lstat(old_name, dir_fd=old_fd).st_mode
+        if stat.S_IFMT(found) != _FORMATS.get(entry.kind):
+            return False
+        if not (
+            taken := entry.mode & MODE_MASK & ~mode_for(path, entry.mode, found) & ~_OWNER_READS
+        ):
+            return False
+        with placement.folder_of(path) if path else folder_of(placement.root) as (fd, name):
+            return give_mode(fd, name, stat.S_IMODE(os.lstat(name, dir_fd=fd).st_mode) & ~taken)
+
+    is_changed = False
+    with folder_of(old) as (above_fd, name):
+        if placement.is_tree and kind_in(above_fd, name) == "dir":
+            with (
+                opened_folder(above_fd, name) as root_fd,
+                contextlib.closing(OpenFolders(root_fd)) as folders,
+            ):
+                for entry in _unshared_backwards(placement, manifest):
+                    parent, _, last = entry.path.rpartition("/")
+                    try:
+                        is_changed |= keep(folders.open(parent), last, entry.path, entry)
+                    except OSError as error:
+                        if error.errno not in (*NOT_THERE, errno.EACCES):
+                            raise
+        return keep(above_fd, name, "", manifest.root) or is_changed
+
+
+def is_stricter(mode: int, published: int) -> bool:
+    """Whether a mode only lacks permissions that strew and the owner's programs can do without."""
+    return not mode & ~published and not published & ~mode & _OWNER_READS
+
+
+def _mode(folder_fd: int, name: str, entry: Entry, keeps_stricter: bool) -> int:
+    """The mode to give to an entry."""
+    if keeps_stricter:
+        with contextlib.suppress(FileNotFoundError):
+            found = os.lstat(name, dir_fd=folder_fd).st_mode
+            return no_wider(entry.mode, found, is_folder=entry.kind == "dir")
+    return entry.mode
 
 
 def _unshared_backwards(placement: Placement, manifest: Manifest) -> Iterable[Entry]:
@@ -168,13 +231,16 @@ def _has_metadata_when_written(entry: Entry) -> bool:
     return entry.mode & owner_bits == owner_bits and not entry.attributes
 
 
-def _apply_metadata(folder_fd: int, name: str, entry: Entry, keeps_owners: bool) -> set[str]:
+def _apply_metadata(
+    folder_fd: int, name: str, entry: Entry, keeps_owners: bool, keeps_stricter: bool
+) -> set[str]:
     """Set the owner, mode and time of an entry. Returns what the file system does not keep."""
     not_kept = set()
-    mode = entry.mode & MODE_MASK
+    whole_mode = _mode(folder_fd, name, entry, keeps_stricter)
+    mode = whole_mode & MODE_MASK
     if keeps_owners:
         if owners.give(folder_fd, name, entry):  # clears set-uid bits and capabilities
-            mode = entry.mode
+            mode = whole_mode
         else:  # a set-uid bit would give the rights of another user
             not_kept.add("owners")
     if entry.kind != "link" and not _set_mode(folder_fd, name, mode):
@@ -202,7 +268,11 @@ def _make_hard_link(
 
 
 def make_writable(
-    placement: Placement, manifest: Manifest, has_file: HasFile | None = None
+    placement: Placement,
+    manifest: Manifest,
+    has_file: HasFile | None = None,
+    *,
+    keeps_stricter: bool = False,
 ) -> list[str]:
     """Make a complete copy writable for its owner, and create missing files; see `create_files`.
     Raises OSError if a file cannot be created or changed.
@@ -212,18 +282,17 @@ def make_writable(
     notes: list[str] = []
     with folder_of(placement.root) as (folder_fd, name):
         if not placement.is_tree:
-            _reopen_file(folder_fd, name, manifest)
+            _reopen_file(folder_fd, name, manifest, keeps_stricter)
             return notes
-        if kind_in(folder_fd, name) == "":
-            os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
-        _set_mode(folder_fd, name, manifest.mode & MODE_MASK | OWNER_FOLDER)
+        _create_folder(folder_fd, name, _mode(folder_fd, name, manifest.root, keeps_stricter))
         root_fd = os.open(name, OPEN_FOLDER, dir_fd=folder_fd)
     try:
         for entry in manifest.entries:
             aside = _set_aside_wrong_kind(root_fd, entry)
             if aside:
                 notes.append(f"{entry.path!r} had another type here: it was moved to {aside!r}")
-        create_files(root_fd, manifest, has_file or (lambda index, *_: placement.is_shared(index)))
+        has_file = has_file or (lambda index, *_: placement.is_shared(index))
+        create_files(root_fd, manifest, has_file, keeps_stricter=keeps_stricter)
     finally:
         os.close(root_fd)
     return notes
@@ -272,8 +341,9 @@ def flush_folder_at(path: str) -> None:
         os.close(fd)
 
 
-def discrepancies(placement: Files, manifest: Manifest) -> list[str]:
-    """Differences in types, sizes, modes and links from the manifest; a line each."""
+def discrepancies(placement: Files, manifest: Manifest, *, is_exact: bool = False) -> list[str]:
+    """Differences in types, sizes, modes and links from the manifest; a line each. A stricter mode
+    is one only if the comparison `is_exact`."""
     differ = []
     has_modes = keeps_modes(placement.root)
     if placement.is_tree:
@@ -284,16 +354,16 @@ def discrepancies(placement: Files, manifest: Manifest) -> list[str]:
         if not stat.S_ISDIR(status.st_mode):
             return [f"{manifest.name}: not a folder"]
         mode = _mode_given(status)
-        if mode != manifest.mode and has_modes:
+        if has_modes and not _has_mode(mode, manifest.root, is_exact):
             differ.append(f"{manifest.name}: mode {mode:o}, should be {manifest.mode:o}")
     for entry in manifest.entries:
-        difference = _difference(placement, entry, has_modes=has_modes)
+        difference = _difference(placement, entry, has_modes=has_modes, is_exact=is_exact)
         if difference:
             differ.append(f"{entry.path}: {difference}")
     return differ
 
 
-def _difference(placement: Files, entry: Entry, *, has_modes: bool) -> str:
+def _difference(placement: Files, entry: Entry, *, has_modes: bool, is_exact: bool) -> str:
     try:
         status = placement.stat(entry.path)
         target = placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
@@ -307,11 +377,18 @@ def _difference(placement: Files, entry: Entry, *, has_modes: bool) -> str:
     if entry.kind == "link":
         return "" if target == entry.target else f"points to {target!r}, not {entry.target!r}"
     mode = _mode_given(status)
-    if has_modes and mode not in (entry.mode, entry.mode & MODE_MASK):
+    if has_modes and not _has_mode(mode, entry, is_exact):
         return f"mode {mode:o}, should be {entry.mode:o}"
     if entry.kind == "file" and status.st_size != entry.size_bytes:
         return f"{status.st_size} bytes, should be {entry.size_bytes}"
     return ""
+
+
+def _has_mode(mode: int, entry: Entry, is_exact: bool) -> bool:
+    is_published = mode in (entry.mode, entry.mode & MODE_MASK)
+    return is_published or (
+        not is_exact and is_stricter(mode | entry.mode & ~MODE_MASK, entry.mode)
+    )
 
 
 def _difference_of_name(placement: Files, entry: Entry) -> str:
@@ -364,8 +441,8 @@ def _open_to_write(folder_fd: int, name: str, mode: int) -> int:
     return os.open(name, flags, mode, dir_fd=folder_fd)
 
 
-def _create_file(folder_fd: int, name: str, entry: Entry) -> None:
-    with_owner = entry.mode & MODE_MASK | _OWNER_FILE
+def _create_file(folder_fd: int, name: str, entry: Entry, mode: int) -> None:
+    with_owner = mode & MODE_MASK | _OWNER_FILE
     fd = _open_to_write(folder_fd, name, with_owner)
     try:
         status = os.fstat(fd)
@@ -382,17 +459,17 @@ def _create_file(folder_fd: int, name: str, entry: Entry) -> None:
         os.close(fd)
 
 
-def _create_folder(folder_fd: int, name: str, entry: Entry) -> None:
+def _create_folder(folder_fd: int, name: str, mode: int) -> None:
     try:
         os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
     except FileExistsError:
         pass  # if it is no folder, opening it to go below fails
-    _set_mode(folder_fd, name, entry.mode & MODE_MASK | OWNER_FOLDER)
+    _set_mode(folder_fd, name, mode & MODE_MASK | OWNER_FOLDER)
 
 
-def _reopen_file(folder_fd: int, name: str, manifest: Manifest) -> None:
+def _reopen_file(folder_fd: int, name: str, manifest: Manifest, keeps_stricter: bool) -> None:
     """Make a finished file writable, and as long as it should be."""
-    with_owner = manifest.mode & MODE_MASK | _OWNER_FILE
+    with_owner = _mode(folder_fd, name, manifest.root, keeps_stricter) & MODE_MASK | _OWNER_FILE
     fd = _open_to_write(folder_fd, name, with_owner)
     try:
         if not stat.S_ISREG(os.fstat(fd).st_mode):

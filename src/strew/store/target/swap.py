@@ -19,7 +19,7 @@ import errno
 import os
 from collections.abc import Callable, Collection, Container
 
-from strew.errors import DiskError
+from strew.errors import DiskError, InUseError
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.system import mounts
 from strew.store.system.folders import (
@@ -33,7 +33,7 @@ from strew.store.system.folders import (
     remove_in,
 )
 from strew.store.system.usage import is_used
-from strew.store.target import hidden
+from strew.store.target import hidden, locks, shape
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
 from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at
@@ -49,7 +49,23 @@ def take_place(
 
     `former`: what is at the place according to the index. `keep` is given if that is to be kept. It
     is called with the hidden name before the swap, and no file of a user remains there."""
-    part_name = os.path.basename(copy.placement.root)
+    old = _take_place(copy, former, keep)
+    if not copy.placement.is_tree:  # the rename has changed its ctime
+        _mark_as_checked(copy.root, os.path.basename(copy.root))
+    return old
+
+
+def _mark_as_checked(path: str, target_name: str) -> None:
+    """Record that strew itself has changed the ctimes, so that the files are not read again."""
+    with contextlib.suppress(OSError), folder_of(path) as (folder_fd, name):
+        if mark := Mark.read(folder_fd, name, target_name):
+            mark.write_checked(folder_fd, name, target_name)
+
+
+def _take_place(
+    copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
+) -> OldVersion | None:
+    placement, part_name = copy.placement, os.path.basename(copy.placement.root)
     with folder_of(copy.root) as (folder_fd, name):
         kind = kind_in(folder_fd, name)
         if kind == "dir":
@@ -58,6 +74,10 @@ def take_place(
             os.rename(part_name, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
             return None
         changes = Changes(Mark.read(folder_fd, name, name), former)
+        if changes and shape.keep_stricter_modes(
+            placement, copy.manifest, copy.root, changes.mode_for
+        ):
+            _mark_as_checked(placement.root, name)
         if changes and kind == "dir" and copy.placement.is_tree:
             return _replace_folder(copy, former, folder_fd, changes, keep)
         if not changes or changes.users_paths(folder_fd, name):
@@ -66,7 +86,7 @@ def take_place(
             changes.save(folder_fd, name)
             old = _swap(folder_fd, part_name, name, former, keep)
             if not changes.by_mark_only().users_paths(folder_fd, old):
-                return OldVersion(old, len(changes.mark))
+                return OldVersion(old, changes.entry_count)
             aside = _name_rest(folder_fd, old, name)
     if changes:
         copy.note(f"edited files at {copy.root!r} were moved to {aside!r} next to it")
@@ -101,7 +121,7 @@ def _replace_folder(
     for line in _edited_notes(name, user_files.asides):
         copy.note(line)
     if not user_files.left:
-        return OldVersion(old, len(changes.mark), shared)
+        return OldVersion(old, changes.entry_count, shared)
     aside = _name_rest(folder_fd, old, name)
     copy.note(f"cannot move {user_files.left[0]!r} into the new {name!r}: see {aside!r}")
     return None
@@ -138,6 +158,9 @@ def delete_old(
         remove_in(folder_fd, hidden.of_inode(name, hidden.inode_in(old.name), hidden.MARK))
         if aside := _name_rest(folder_fd, old.name, name):
             notes.append(f"files added to its old version were moved to {aside!r}")
+        if shared:  # each of them has lost a name
+            with contextlib.suppress(InUseError), locks.excluded(root, 0.0):
+                _mark_as_checked(root, name)
     return tuple(notes)
 
 
@@ -161,6 +184,8 @@ def _swap(
     old = hidden.of_inode(name, inode, hidden.OLD if keep is None else hidden.KEPT)
     if keep is not None:
         keep(old)
+    if former is not None:  # after an error it is judged by the files at the target again
+        former.placement.close_files()
     with former.placement.moving() if former is not None else contextlib.nullcontext():
         _exchange(folder_fd, part_name, name, old)
         if former is not None:

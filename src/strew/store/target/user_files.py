@@ -15,6 +15,7 @@ from collections.abc import Callable, Container
 
 from strew.content.manifest import Manifest
 from strew.store.system.folders import (
+    OPEN_SAFELY,
     OWNER_FOLDER,
     chmod_in,
     folder_of,
@@ -27,6 +28,7 @@ from strew.store.system.folders import (
     unlocked,
     walk,
 )
+from strew.store.system.linking import have_same_content
 from strew.store.target import hidden
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark, mark_at
@@ -111,6 +113,9 @@ class UserFiles:
             return
         folder = self._new_folder(path.rpartition("/")[0])
         with opened_folder(self._new_fd, folder) as new_fd:
+            if _are_equal(old_fd, new_fd, name):  # as one that shares a chunk with an edited file
+                self._transferred.add((path, status.st_ino))
+                return
             names = itertools.chain([name], hidden.asides(name))
             new_name = next(free for free in names if self._put(old_fd, name, new_fd, free, status))
         self._transferred.add((path, status.st_ino))
@@ -186,6 +191,19 @@ class UserFiles:
         parent, _, name = folder.rpartition("/")
         with opened_folder(self._new_fd, parent) as parent_fd:
             chmod_in(parent_fd, name or ".", mode)
+
+
+def _are_equal(old_fd: int, new_fd: int, name: str) -> bool:
+    """Whether two folders have a regular file of this name with the same content."""
+    if not kind_in(old_fd, name) == kind_in(new_fd, name) == "file":
+        return False
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        fds = []
+        for folder_fd in (old_fd, new_fd):
+            fds.append(os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=folder_fd))
+            stack.callback(os.close, fds[-1])
+        return have_same_content(*fds)
+    return False
 
 
 def delete_ours(

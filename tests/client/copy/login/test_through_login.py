@@ -164,9 +164,18 @@ def test_with_equal_times_an_edit_is_kept_and_strews_own_copy_is_not(hosts):
         assert hosts.cp("-a", "m", "a:").code == 0 and os.listdir(host) == ["m"]
     build(host / "m", "X")
     write(host / "m", {"log": "mine"})
-    build(source, "longer")
+    build(source, "3")
     assert hosts.cp("-a", "m", "a:").code == 0
     assert texts(host / ".before-strew") == {"1/m/sub/notes": "X"}
+
+
+def test_a_chmod_stays_and_is_no_edit(hosts):
+    notes = hosts.folder / "hosts/a/m/sub/notes"
+    assert hosts.cp("m", "a:").code == 0
+    notes.chmod(0o600)
+    write(hosts.folder / "m", {"sub/notes": "longer"})
+    assert hosts.cp("m", "a:").code == 0 and os.listdir(hosts.folder / "hosts/a") == ["m"]
+    assert (notes.read_text(), notes.stat().st_mode & 0o777) == ("longer", 0o600)
 
 
 def test_an_archive_takes_over_the_folder_of_another_program(hosts):
