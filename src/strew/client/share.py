@@ -45,7 +45,7 @@ from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
-from strew.errors import UsageError
+from strew.errors import IntegrityError, UsageError
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.confinement import Confinement
@@ -197,6 +197,12 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
     if not isinstance(source, str):
         path = folder / "input" / str(request.input_name)
         await spool_input(source, path, request.push, own)
+        if request.push.size_bytes is None and not path.stat().st_size:
+            raise IntegrityError(
+                "standard input is empty",
+                hint="nothing was sent; check the program that writes it, or give --size 0 if it "
+                "is meant to be empty",
+            )
         return path
     if is_path(source):
         return expanded(source)

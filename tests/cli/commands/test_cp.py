@@ -183,6 +183,15 @@ def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_a_failed_pipe_is_not_copied(hosts: Hosts) -> None:
+    failed, words = ["sh", "-c", 'false | "$@"', "sh"], ("-", "a:", "--file-name", "piped")
+    done = hosts.cp(*words, wrapped=failed)
+    assert done.code == 4 and "standard input is empty" in done.out + done.err
+    assert hosts.cp(*words, "--size", "0", wrapped=failed).code == 0
+
+
+@pytest.mark.slow
 def test_all_kinds_of_sources(hosts: Hosts, tmp_path_factory: pytest.TempPathFactory) -> None:
     assert hosts.cp("m", "a:some", "--include", "sub/").code == 0
     piped = ["sh", "-c", 'cat m/w.bin | "$@"', "sh"]
