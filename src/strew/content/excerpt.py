@@ -29,6 +29,7 @@ class Excerpt:
         self._entries: list[Entry] = []
         self._ranges: list[list[tuple[int, int]]] = []
         """For each chunk, the beginnings and ends of its pieces in its source."""
+        selection = selection.in_folder(whole.name if whole.is_tree else "")
         for entry, data_index in _selected(whole, selection):
             self._entries.append(entry)
             if entry.kind == "file":

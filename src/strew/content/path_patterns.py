@@ -9,9 +9,10 @@ r"""What one pattern of --include or --exclude means. The rules are those of git
     \*          the character itself
     *.{h5,ot}   one of several texts
 
-A pattern that is read wrongly discloses files. So what git and rsync read differently is either
-listed in docs/reference/files.md or refused. The message of each UsageError continues a sentence
-that begins with the pattern.
+A pattern that is read wrongly discloses files. So an exclusion also matches what rsync's would: a
+path without `/` or `./` at its start in any folder, and `?` or `[...]` one byte. What else git and
+rsync read differently is refused. The message of each UsageError continues a sentence that begins
+with the pattern.
 """
 
 import re
@@ -94,7 +95,7 @@ def _masked(pattern: str) -> str:
     return _SET_OR_ESCAPE.sub(lambda found: "_" * len(found[0]), pattern)
 
 
-def parse_pattern(pattern: str) -> Pattern:
+def parse_pattern(pattern: str, *, excludes: bool = False) -> Pattern:
     """Read a pattern without braces. Raises UsageError if it is invalid or ambiguous."""
     _refuse_other_rules(pattern)
     names = [name for name in pattern.split("/") if name not in ("", ".")]
@@ -109,11 +110,12 @@ def parse_pattern(pattern: str) -> Pattern:
         names.append("*")
     steps: list[Step] = []
     is_at_any_depth = "/" not in pattern.rstrip("/")
+    is_at_any_depth |= excludes and not pattern.startswith(("/", "./"))
     for number, name in enumerate(names, 1):
         _refuse_stars(name, is_last=number == len(names))
         is_at_any_depth |= name.startswith("**")
         if name != "**":
-            steps.append(Step(_matcher(name), is_at_any_depth))
+            steps.append(Step((_wide_matcher if excludes else _matcher)(name), is_at_any_depth))
             is_at_any_depth = False
     return Pattern(tuple(steps), needs_folder)
 
@@ -157,6 +159,22 @@ def _refuse_stars(name: str, *, is_last: bool) -> None:
             "has stars that git and rsync read differently",
             hint="write * for a part of one name, and /**/ for any number of folders",
         )
+
+
+def _wide_matcher(name: str) -> Callable[[str], object]:
+    """Compares one name character by character, and also byte by byte."""
+    matches = _matcher(name)
+    if "?" not in name and "[" not in name:
+        return matches
+    try:
+        matches_bytes = _matcher(_bytes_of(name))
+    except UsageError:  # the bytes of a range are in the wrong order
+        return matches
+    return lambda text: matches(text) or (not text.isascii() and matches_bytes(_bytes_of(text)))
+
+
+def _bytes_of(text: str) -> str:
+    return text.encode("utf-8", "surrogateescape").decode("latin-1")
 
 
 @lru_cache(maxsize=1024)

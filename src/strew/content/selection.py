@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import NamedTuple, Union
 
@@ -113,6 +113,8 @@ class Selection:
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
+    folder: str = ""
+    """The name of the folder. As in rsync, the path of an exclusion may begin with it."""
 
     @classmethod
     def of(cls, include: Patterns, exclude: Patterns) -> Selection:
@@ -121,6 +123,10 @@ class Selection:
         selection = cls(_as_tuple(include), _as_tuple(exclude))
         selection.top()
         return selection
+
+    def in_folder(self, name: str) -> Selection:
+        """The same patterns for a folder with this name."""
+        return replace(self, folder=name) if self.exclude else self
 
     def __bool__(self) -> bool:
         return bool(self.include or self.exclude)
@@ -132,7 +138,7 @@ class Selection:
     def top(self) -> Match:
         """The match of the folder itself."""
         included = _compiled("--include", self.include)._replace(has_matched=not self.include)
-        return Match(included, _compiled("--exclude", self.exclude))
+        return Match(included, _compiled("--exclude", self.exclude, self.folder))
 
     def matcher(self) -> Callable[[str, bool], bool]:
         """A function that says whether a path is selected, given whether it is that of a folder."""
@@ -164,12 +170,14 @@ class Unmatched:
 
     def __init__(self, selection: Selection) -> None:
         flags = (("--include", selection.include), ("--exclude", selection.exclude))
-        self._left = {
-            (flag, pattern): Selection((pattern,)).matcher()
+        self._alone = {
+            (flag, pattern): Selection((pattern,))
+            if flag == "--include"
+            else Selection((), (pattern,), selection.folder)
             for flag, patterns in flags
             for pattern in patterns
         }
-        self._tops = {key: Selection(key[1:]).top() for key in self._left}
+        self._left = {key: alone.matcher() for key, alone in self._alone.items()}
 
     def __bool__(self) -> bool:
         return bool(self._left)
@@ -178,8 +186,9 @@ class Unmatched:
         """Compare paths, each with whether it is that of a folder, until all patterns have
         matched."""
         for path, is_folder in paths if self._left else ():
-            for key in [key for key, matches in self._left.items() if matches(path, is_folder)]:
-                del self._left[key]
+            for key, is_selected in list(self._left.items()):
+                if is_selected(path, is_folder) == (key[0] == "--include"):
+                    del self._left[key]
             if not self._left:
                 break
         return self
@@ -187,7 +196,8 @@ class Unmatched:
     def see_files(self, folder: str, names: list[str]) -> None:
         """Like `see`, for files in one folder."""
         for key in list(self._left):
-            if self._tops[key].of_folder(folder).selected_files(names):
+            count = len(self._alone[key].top().of_folder(folder).selected_files(names))
+            if count != (0 if key[0] == "--include" else len(names)):
                 del self._left[key]
 
     def warnings(self, name: str, *, has_seen_all: bool = True) -> tuple[str, ...]:
@@ -247,9 +257,9 @@ def _remedy(flag: str, pattern: str, name: str) -> str:
     if "," in pattern and "{" not in pattern:
         return f" (a comma does not separate patterns: repeat {flag})"
     first, _, rest = pattern.removeprefix("./").lstrip("/").partition("/")
-    if first == name and rest:
+    if first == name and rest and (flag == "--include" or pattern.startswith("./")):
         return f" (paths begin inside the folder: write {quoted('/' + rest)})"
-    if rest.strip("/") and not pattern.startswith(("/", "./", "**")):
+    if flag == "--include" and rest.strip("/") and not pattern.startswith(("/", "./", "**")):
         return f" (it is a path from the top: for any folder, write {quoted('**/' + pattern)})"
     return ""
 
@@ -259,13 +269,16 @@ def _as_tuple(patterns: Patterns) -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=16)
-def _compiled(flag: str, patterns: tuple[str, ...]) -> _Progress:
+def _compiled(flag: str, patterns: tuple[str, ...], folder: str = "") -> _Progress:
     """The patterns of a flag before the first name. Raises UsageError if one is invalid."""
-    waiting = []
+    waiting: list[tuple[Pattern, tuple[int, ...]]] = []
     for given in patterns:
         try:
             for text in alternatives(given):
-                waiting.append((parse_pattern(text), (0,)))
+                pattern = parse_pattern(text, excludes=flag == "--exclude")
+                may_name_it = folder and len(pattern.steps) > 1 and not text.startswith("./")
+                names_it = may_name_it and pattern.steps[0].matches(folder)
+                waiting.append((pattern, (0, 1) if names_it else (0,)))
                 if len(waiting) > PATTERNS_MAX:
                     break
         except UsageError as error:
