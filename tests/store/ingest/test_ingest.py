@@ -11,7 +11,7 @@ from strew.content.manifest import Manifest
 from strew.errors import InputChangedError, NotFoundError, UsageError
 from strew.store.ingest import scanning
 from strew.store.ingest.ingest import read_manifest
-from strew.store.ingest.scanning import scan
+from strew.store.ingest.scanning import KeptAttributes, scan
 from tests.store.makers import KIB, MIB, write_file, write_tree
 
 
@@ -182,3 +182,23 @@ def test_memory_stays_flat(tmp_path: Path) -> None:
     before_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     ingested(path)
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib < 16 * KIB
+
+
+def test_folders_that_link_to_each_other_are_refused_at_once(tmp_path: Path) -> None:
+    for number in range(12):
+        (tmp_path / str(number)).mkdir()
+        for other in set(range(12)) - {number}:
+            (tmp_path / f"{number}/to-{other}").symlink_to(f"../{other}")
+    with pytest.raises(UsageError, match="at least 20 of its entries: a link to a folder that"):
+        scan(tmp_path, None, KeptAttributes(follows_links=True))
+
+
+@pytest.mark.parametrize("make", [os.mkdir, os.mknod])
+def test_a_path_that_is_too_long_is_no_fault_of_the_disk(tmp_path: Path, monkeypatch, make) -> None:
+    monkeypatch.chdir(tmp_path)
+    for _ in range(16):
+        os.mkdir("d" * 255)
+        os.chdir("d" * 255)
+    make("x")
+    with pytest.raises(UsageError, match="more than 4095 bytes"):
+        scan(tmp_path, None)

@@ -1,15 +1,20 @@
 """A source whose digests are known gets the manifest that a full reading gives."""
 
+import mmap
 import os
 import random
+import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from strew.store.ingest import known as known_module
+from strew.store.ingest import writers
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import scan
+from tests.support.users import ROOT_ONLY
 
 MIB = 1 << 20
 
@@ -77,6 +82,59 @@ def test_a_file_that_had_just_changed_is_read_again(tmp_path: Path, monkeypatch)
     monkeypatch.setattr(known_module, "_TICK_NS", 10**12)
     source = filled(tmp_path / "m", 5)
     assert read(source)[1] >= 5 * MIB and read(source)[1] >= 5 * MIB
+
+
+def mounted(top: Path, kind: str, stack: ExitStack) -> Path:
+    """A folder on a disk, on tmpfs, or on an overlay above one of these."""
+
+    def mount(point: Path, *words: str) -> Path:
+        point.mkdir()
+        subprocess.run(["mount", "-t", *words, "none", point], check=True)
+        stack.callback(subprocess.run, ["umount", point], check=True)
+        return point
+
+    if "tmpfs" in kind:
+        top = mount(top / "memory", "tmpfs")
+    if "overlay" not in kind:
+        return top
+    options = ["volatile"] * ("volatile" in kind)
+    for name in ("lowerdir", "upperdir", "workdir"):
+        (top / name).mkdir()
+        options.append(f"{name}={top / name}")
+    return mount(top / "merged", "overlay", "-o", ",".join(options))
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("probed_max", [0, writers.PROBED_MAX])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "disk",
+        *(
+            pytest.param(kind, marks=[pytest.mark.system, ROOT_ONLY])
+            for kind in ("tmpfs", "overlay", "volatile overlay", "overlay on tmpfs")
+        ),
+    ],
+)
+def test_a_write_through_a_mapping_is_found(tmp_path: Path, monkeypatch, kind, probed_max) -> None:
+    monkeypatch.setattr(writers, "PROBED_MAX", probed_max)
+    with ExitStack() as stack:
+        source = filled(mounted(tmp_path, kind, stack) / "m", 5)
+        with (source / "02").open("r+b") as file:
+            mapping = stack.enter_context(mmap.mmap(file.fileno(), 0))
+        mapping[:6] = b"step 1"
+        os.utime(source / "02", (1, 1))  # so that a write in the same tick of the clock shows
+        first = read(source)[0]
+        mapping[:6] = b"step 2"
+        assert first != read(source)[0] == read_manifest(scan(source, None), None).id
+        assert bool(read(source)[1]) == ("tmpfs" in kind)
+
+
+def test_files_that_no_program_has_open_are_not_flushed(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.delattr(writers, "sync_file_system")
+    source = filled(tmp_path / "m", 5)
+    assert read(source)[1] and not read(source)[1]
 
 
 def test_damaged_digests_are_ignored(tmp_path: Path) -> None:

@@ -328,6 +328,7 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
         answers = await offer.answers()
         rules = replace(rules, spared=tuple(answers.spared))
         source = source and replace(source, stamp=await in_thread(offer.stamp, answers.manifest))
+    selection = EVERYTHING if push.hf_cache else push.kept.selection  # a cache has other paths
     order = Order(
         ticket=ticket,
         name=os.fsencode(name),
@@ -335,7 +336,7 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
         folder=os.fsencode(request.folder),
         replace=request.replace,
         port=request.share.listen.port,
-        selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
+        selection=selection.in_folder(name if is_tree else ""),
         source=source,
         rules=rules,
         has_tunnel=True,

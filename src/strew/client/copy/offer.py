@@ -148,6 +148,12 @@ class Offer:
                 out,
                 deletes=self._rules.deletes == "all",
             )
+            if links := list(map(repr, files.scanned.outside_links)):
+                out.warn(
+                    f"the targets of {counted(len(links), 'link')} are outside of the folder, and "
+                    f"are not copied: {first_few(links, LISTED_MAX)}; --follow-links sends what "
+                    "links lead to"
+                )
             if known.failure:
                 out.warn(
                     f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all "

@@ -213,4 +213,5 @@ class SourceInUse:
         root = source.entry if source.is_tree else entries[0]
         self.scanned = ScannedInput(source.root, root, entries, identities, source.kept)
         self.scanned.notes, self.scanned.snapshots = source.notes, source.snapshots
-        self.scanned.held_open = source.held_open
+        self.scanned.held_open, self.scanned.devices = source.held_open, source.devices
+        self.scanned.outside_links = source.outside_links

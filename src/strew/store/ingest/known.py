@@ -1,13 +1,15 @@
 """The digests of a source from its last reading, so that the next one reads only what has changed.
 
 A file counts as unchanged if it has the same inode, length, and times of modification and change.
-No program can set the last of these."""
+No program can set the last of these. Where a write through a mapping could leave them as they are
+(`writers`), the next reading trusts no file."""
 
 import contextlib
 import os
 from array import array
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
+from itertools import compress, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +23,7 @@ from strew.content.manifest import Manifest
 from strew.errors import IntegrityError
 from strew.store.ingest.cutting import Chunks
 from strew.store.ingest.scanning import IDENTITY_WORDS, ScannedInput
+from strew.store.ingest.writers import make_writes_visible
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 
@@ -37,6 +40,7 @@ class _Saved(msgspec.Struct, array_like=True):
     manifest: bytes
     identities: bytes
     read_unix_ns: int
+    shows_writes: bool
 
 
 class _Run(NamedTuple):
@@ -62,22 +66,36 @@ class KnownDigests:
         self.earlier = (self._last[1], self._last[2]()) if self._last else None
         """The manifest that was in the file, with its layout."""
         self._read_unix_ns = 0
+        self._shows_writes = True
 
     def chunks(self, source: ScannedInput, params: ChunkerParams) -> list[Chunks]:
         """The chunks of a source that need not be read, in order. Its reading begins now."""
         self._read_unix_ns = clocks.unix_ns()
-        if self._last is None or self._last[1].params != params:
-            return []
-        saved, old, layout_of = self._last
-        return [
-            chunks
-            for run in _runs(source, layout_of(), saved)
-            if (chunks := _chunks_in(run, old, source.size_bytes)).digests
-        ]
+        found, is_read = [], bytearray([1]) * len(source.entries)
+        if self._last is not None and self._last[1].params == params:
+            saved, old, layout_of = self._last
+            found = [
+                chunks
+                for run in _runs(source, layout_of(), saved, is_read)
+                if (chunks := _chunks_in(run, old, source.size_bytes)).digests
+            ]
+        offsets = source.layout.offsets if self._is_saved(source.size_bytes, len(is_read)) else None
+        self._shows_writes = (
+            self._shows_writes
+            and offsets is not None
+            and make_writes_visible(
+                source, [i for i in compress(count(), is_read) if offsets[i] < offsets[i + 1]]
+            )
+        )
+        return found
+
+    def _is_saved(self, size_bytes: int, entries: int) -> bool:
+        return self.path is not None and (size_bytes >= SIZE_BYTES_MIN or entries >= ENTRIES_MIN)
 
     def remember(self, source: ScannedInput, manifest: Manifest) -> None:
         """Take the result of a reading."""
-        saved = _Saved(manifest.raw, source.identities.tobytes(), self._read_unix_ns)
+        identities = source.identities.tobytes()
+        saved = _Saved(manifest.raw, identities, self._read_unix_ns, self._shows_writes)
         self._last = saved, manifest, lambda: source.layout
 
     def doubt(self, indexes: Iterable[int]) -> None:
@@ -92,8 +110,7 @@ class KnownDigests:
         """Write the last result to the file."""
         assert self._last is not None
         saved, manifest, _ = self._last
-        is_small = manifest.size_bytes < SIZE_BYTES_MIN and len(manifest.entries) < ENTRIES_MIN
-        if is_small or self.path is None:
+        if self.path is None or not self._is_saved(manifest.size_bytes, len(manifest.entries)):
             return
         content, is_new = msgspec.msgpack.encode(saved), not os.path.exists(self.path)
         try:
@@ -115,27 +132,32 @@ class KnownDigests:
             content = memoryview(raw)[len(digest_of(b"")) :]
             if raw.startswith(digest_of(content)):
                 saved = msgspec.msgpack.decode(content, type=_Saved)
+                saved.read_unix_ns *= saved.shows_writes  # no file was settled then
                 manifest = Manifest.parse(saved.manifest, is_checked=True)
                 return saved, manifest, cache(partial(Layout, manifest.entries))
         return None
 
 
-def _runs(source: ScannedInput, before: Layout, saved: _Saved) -> Iterator[_Run]:
+def _runs(
+    source: ScannedInput, before: Layout, saved: _Saved, is_read: bytearray
+) -> Iterator[_Run]:
+    """The unchanged files. Their bytes in `is_read` are cleared."""
     after, identities = source.layout, array("Q", saved.identities)
     run, waiting = _Run(0, 0, 0), list(after.runs_in(before))[::-1]
     while waiting:
-        here, there, count = waiting.pop()
-        start, end = before.offsets[there], before.offsets[there + count]
-        known = identities[there * IDENTITY_WORDS : (there + count) * IDENTITY_WORDS]
+        here, there, length = waiting.pop()
+        start, end = before.offsets[there], before.offsets[there + length]
+        known = identities[there * IDENTITY_WORDS : (there + length) * IDENTITY_WORDS]
         if start == end:
             continue
-        if known == source.identity(here, count) and _is_settled(known, saved.read_unix_ns):
+        if known == source.identity(here, length) and _is_settled(known, saved.read_unix_ns):
+            is_read[here : here + length] = bytes(length)
             if (start, shift := after.offsets[here] - start) != (run.end_bytes, run.shift_bytes):
                 yield run
                 run = _Run(start, end, shift)
             run = run._replace(end_bytes=end)
-        elif half := count // 2:
-            waiting += (here + half, there + half, count - half), (here, there, half)
+        elif half := length // 2:
+            waiting += (here + half, there + half, length - half), (here, there, half)
     yield run
 
 

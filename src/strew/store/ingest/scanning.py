@@ -5,6 +5,7 @@ that large trees need little memory. A tree that format 1 can describe is brough
 that.
 """
 
+import errno
 import os
 import stat
 from array import array
@@ -99,7 +100,7 @@ PLAIN = KeptAttributes()
 _Found = tuple[list[Entry], Sequence[int]]
 """Consecutive entries with their identities."""
 
-_KIND = attrgetter("st_mode", "st_nlink", "st_uid", "st_gid")
+_KIND = attrgetter("st_mode", "st_nlink", "st_dev", "st_uid", "st_gid")
 _IDENTITY = attrgetter("st_mtime_ns", "st_ino", "st_size", "st_ctime_ns")
 
 _Above = tuple[tuple[int, int], ...]
@@ -131,6 +132,10 @@ class ScannedInput:
         self.kept = kept
         self.follows_links = kept.follows_links
         self.notes: list[str] = []
+        self.outside_links: list[str] = []
+        """The links of an archive that lead out of the folder."""
+        self.devices: dict[int, str] = {}
+        """The path of one file on each of its disks."""
         self.snapshots: dict[str, bytes] = {}
         """The content of some files, which is read in their place."""
         self.held_open: set[str] = set()
@@ -201,6 +206,8 @@ class ScannedInput:
         try:
             return os.stat(self.path_of(entry), follow_symlinks=self.follows_links)
         except OSError as error:
+            if error.errno == errno.ENAMETOOLONG:
+                raise unpublishable(entry.path, _TOO_LONG) from None
             if error.errno not in NOT_THERE:
                 raise disk_error(error, "read", self.path_of(entry)) from None
             return None
@@ -264,6 +271,7 @@ def scan(
     selected, and DiskError if it cannot be read."""
     name = name if name is not None else Path(os.path.abspath(path)).name
     looking: _Looking | None = None
+    kept = replace(kept, selection=kept.selection.in_folder(name))
     try:
         real = os.path.realpath(path, strict=True)
         status = os.stat(real)
@@ -285,8 +293,10 @@ def scan(
             is_selected = bool(source.entries) or (kept.archive and not kept.selection.include)
         else:
             source = ScannedInput(real, root, [root], array("Q", identity_of(status)), kept)
-            is_selected = kept.selection.matcher()(name, False)
+            is_selected = kept.selection.in_folder("").matcher()(name, False)
+            looking.devices[status.st_dev] = real
         looking.refuse()
+        source.devices, source.outside_links = looking.devices, looking.outside_links
         if kept.selection and not is_selected:
             raise kept.selection.nothing_in(name)
         if far := looking.far_dated:
@@ -326,6 +336,8 @@ class _Looking:
     """Files with rights that are not kept."""
     far_dated: list[str] = field(default_factory=list)
     """The paths of an archive whose times a manifest cannot hold."""
+    outside_links: list[str] = field(default_factory=list)
+    devices: dict[int, str] = field(default_factory=dict)
 
     def entries(self) -> Iterator[list[Entry]]:
         """All that is in the folder, in order."""
@@ -342,7 +354,7 @@ class _Looking:
         """Raises UsageError, with a list of the paths, if something cannot be published."""
         if not self.refused:
             return
-        count = sum(map(len, self.refused.values()))
+        count = "at least " * self._has_stopped + str(sum(map(len, self.refused.values())))
         lines = [f"{rule}: {_some_of(found)}" for rule, found in self.refused.items()]
         hint = "remove it, or leave it out with --exclude"
         if _LEADS_OUT in self.refused:
@@ -355,6 +367,12 @@ class _Looking:
             f"cannot send {self.root!r}, for {count} of its entries: {'; '.join(lines)}",
             hint=hint,
         )
+
+    @property
+    def _has_stopped(self) -> bool:
+        """The ways through folders that link to each other grow with the factorial of their number,
+        so the walk ends when it has found as many cycles as are shown."""
+        return len(self.refused.get(_CYCLE, ())) >= LISTED_MAX
 
     def entry_of(self, path: str, real: str, status: os.stat_result) -> Entry:
         """The entry of a file or folder, or of a link."""
@@ -393,11 +411,12 @@ class _Looking:
         for start in range(0, len(names), BLOCK_ENTRIES):
             found = self._statuses(real, prefix, names[start : start + BLOCK_ENTRIES])
             left = iter(found)
-            for (mode, links, *_), alike in groupby(found.values(), _KIND):
+            for (mode, links, device, *_), alike in groupby(found.values(), _KIND):
                 statuses = list(alike)
                 some = [prefix + name for name in islice(left, len(statuses))]
                 is_plain = is_usual and links == 1 and stat.S_ISREG(mode)
                 if is_plain and (files := self._plain_files(some, statuses)):
+                    self.devices.setdefault(device, f"{self.root}/{some[0]}")
                     yield files
                     continue
                 for below, status in zip(some, statuses, strict=True):
@@ -441,6 +460,9 @@ class _Looking:
 
     def _leave_out(self, path: str, error: OSError) -> None:
         """Raises the error, with its whole path, unless the scan may go on without that."""
+        if error.errno == errno.ENAMETOOLONG:
+            self._refuse(_TOO_LONG, path)
+            return
         if self.left_out is None or not (reason := reason_to_leave_out(error, self.kept)):
             if not os.path.isabs(error.filename or ""):
                 error.filename = f"{self.root}/{path}"
@@ -462,11 +484,13 @@ class _Looking:
                     if error.errno not in NOT_THERE:
                         raise
                     return self._refuse(_LEADS_NOWHERE, path)
-            elif not kept.archive and paths.leads_out(path, os.readlink(real)):
+            elif paths.leads_out(path, target := os.readlink(real)) and not kept.archive:
                 return self._refuse(_LEADS_OUT, path)
+            elif kept.archive and (target.startswith("/") or paths.leads_out(path, target)):
+                self.outside_links.append(path)
         key = (status.st_dev, status.st_ino)
         if key in above:
-            return self._refuse("a link to a folder that it is in", path)
+            return self._refuse(_CYCLE, path)
         if stat.S_IFMT(status.st_mode) not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
             if self.left_out is None or not kept.archive:
                 return self._refuse(_kind_name(status.st_mode), path)
@@ -479,6 +503,8 @@ class _Looking:
         if rule := broken_rule_of(entry):
             return self._refuse(rule, path)
         if entry.kind != "dir":
+            if entry.kind == "file":
+                self.devices.setdefault(status.st_dev, real)
             if entry.kind == "file" and status.st_nlink > 1:
                 self.first_names[key] = path
             yield [entry], identity_of(status)
@@ -492,6 +518,8 @@ class _Looking:
 
     def _refuse(self, rule: str, path: str) -> None:
         self.refused.setdefault(rule, []).append(path)
+        if self._has_stopped:
+            self.refuse()
 
 
 def _some_of(found: list[str]) -> str:
@@ -548,9 +576,10 @@ def _users_in(folder: str, kept: KeptAttributes) -> bool:
 def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
     """A warning for each pattern that matches nothing in a file or folder that `scan` has accepted.
     Folders that are left out are not entered."""
-    unmatched, has_seen_all = Unmatched(kept.selection), True
+    selection = kept.selection.in_folder(name)
+    unmatched, has_seen_all = Unmatched(selection), True
     try:
-        folders = [("", kept.selection.top())] if path.is_dir() else []
+        folders = [("", selection.top())] if path.is_dir() else []
         unmatched.see([] if folders else [(name, False)])
         while folders and unmatched:
             (folder, match), files = folders.pop(), []
@@ -578,6 +607,10 @@ def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
 
 
 _HIDES = "control characters, direction marks or bytes that are not UTF-8 in the name"
+
+_CYCLE = "a link to a folder that it is in"
+
+_TOO_LONG = f"more than {paths.LINUX_PATH_BYTES_MAX - 1} bytes in the whole path"
 
 _LEADS_NOWHERE = "a link whose target is missing"
 

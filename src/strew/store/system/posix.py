@@ -304,15 +304,16 @@ def is_folder_in_memory(path: str) -> bool:
 def keeps_modes(path: str) -> bool:
     """Whether the file system of a path has permissions, according to statfs(2); True if that is
     not known."""
-    return _magic_of(path) not in _NO_MODES_MAGICS
+    return magic_of(path) not in _NO_MODES_MAGICS
 
 
 def is_local_disk(path: str | os.PathLike[str]) -> bool:
     """Whether a path is on a kind of file system that no other machine can have mounted."""
-    return _magic_of(path) in _LOCAL_MAGICS
+    return magic_of(path) in _LOCAL_MAGICS
 
 
-def _magic_of(path: str | os.PathLike[str]) -> int | None:
+def magic_of(path: str | os.PathLike[str]) -> int | None:
+    """The kind of a path's file system, according to statfs(2); None if that is not known."""
     statfs = ctypes.create_string_buffer(_STATFS_BYTES_MAX)
     if libc.statfs(os.fsencode(path), statfs) != 0:
         return None
