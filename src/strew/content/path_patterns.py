@@ -1,7 +1,7 @@
 r"""What one pattern of --include or --exclude means. The rules are those of gitignore(5).
 
     *.json      without a slash: that name in any folder
-    onnx/*.pb   with a slash at the start or inside: a path from the top
+    onnx/*.pb   with a slash at the start or inside: a path from the top, but see below
     logs/       with a slash at the end: only a folder; also `logs/***`, as in rsync
     a/**/b      `**` stands for any number of folders; also in `a/**.jpg`, as in rsync
     *  ?        any text, and any character, within one name

@@ -10,8 +10,6 @@ so a path is compared name by name with all of them at once, and nothing is trie
 
 from __future__ import annotations
 
-import re
-import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -25,8 +23,6 @@ PATTERNS_MAX = 256
 all."""
 
 Patterns = Union[str, Iterable[str], None]
-
-_FIRST_NAME = re.compile(r"^(/|\*\*/|\./)*[^/]*(/\.(?=/|$)|/)*")
 
 
 class _Progress(NamedTuple):
@@ -210,46 +206,6 @@ class Unmatched:
             f"{flag} {quoted(pattern)} matches nothing in {where}{_remedy(flag, pattern, name)}"
             for flag, pattern in self._left
         )
-
-
-class AmbiguousExclusions:
-    """Finds paths that rsync excludes with the same patterns. Its paths begin with `name`, that of
-    the folder, and a pattern with a slash inside matches at any depth."""
-
-    def __init__(self, selection: Selection, name: str) -> None:
-        self._name = name
-        self._is_unprotected = Selection(exclude=selection.exclude).matcher()
-        self._matchers = {
-            text: Selection((_as_in_rsync(text),)).matcher()
-            for given in selection.exclude
-            for text in alternatives(given)
-            if "/" in text.strip("/") and not text.startswith("./")
-        }
-
-    def check(self, path: str, *, is_folder: bool) -> None:
-        """Raises UsageError if a pattern may be meant to protect this path from --delete. The hint
-        adds a pattern, so that the given one goes on guarding its other paths."""
-        for pattern, matches in self._matchers.items():
-            if matches(f"{self._name}/{path}", is_folder) and self._is_unprotected(path, is_folder):
-                # the match begins inside the folder, or with its name, or is that name alone
-                below_name = _FIRST_NAME.sub("./", pattern).replace("./***", "./")
-                wider = next(
-                    text
-                    for text in (_as_in_rsync(pattern), below_name, "./*")
-                    if text != "./" and Selection((text,)).matcher()(path, is_folder)
-                )
-                same = "./" + pattern.lstrip("/")
-                raise UsageError(
-                    f"--delete would destroy {quoted(path)}, which --exclude {quoted(pattern)} "
-                    "protects in rsync but not in strew",
-                    hint=f"paths begin inside the folder: add --exclude {shlex.quote(wider)} to "
-                    f"protect it, or change the pattern to {shlex.quote(same)} to go on",
-                )
-
-
-def _as_in_rsync(pattern: str) -> str:
-    """The pattern at any depth, unless it begins with a slash."""
-    return pattern if pattern.startswith(("/", "**")) else f"**/{pattern}"
 
 
 def _remedy(flag: str, pattern: str, name: str) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from strew.client import share
 from strew.client.copy import copying
+from strew.client.copy.offer import Offer
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, InputChangedError, UsageError
 from strew.store.chunks.copy import ReadableCopy
@@ -16,7 +17,9 @@ from strew.store.chunks.placement import Files
 from strew.store.disk import DiskStore
 from strew.store.ingest import ingest, scanning, snapshots
 from strew.store.ingest.in_use import SourceInUse
+from tests.cli.commands.test_cp import WEIGHTS
 from tests.cli.commands.test_cp import hosts as hosts
+from tests.store.ingest.test_in_use import append
 from tests.support import sources
 from tests.support.processes import call
 
@@ -130,6 +133,67 @@ def test_a_file_that_is_rotated_while_it_is_sent_is_named(hosts, monkeypatch, pa
     monkeypatch.setattr(Files, "acquire", rotating)
     done = call("cp", "m", "a:", "--pack", pack, *hosts.flags, env=hosts.env, cwd=hosts.folder)
     assert done.code == InputChangedError.exit_code and "'w.bin'" in done.err
+
+
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+@pytest.mark.parametrize(
+    ("source", "writer", "size_bytes"),
+    [("m", "grows", 1000), ("m", "grows", 3 << 20), ("m", "pauses", 1000), ("m/w.bin", "grows", 9)],
+)
+def test_half_a_checkpoint_never_replaces_a_whole_one(
+    hosts, monkeypatch, pack, source, writer, size_bytes
+):
+    (log := hosts.folder / "m/log").write_text("line\n")
+    assert hosts.cp("-a", source, "a:").code == 0
+    (checkpoint := hosts.folder / "m/w.bin").write_bytes(random.Random(2).randbytes(size_bytes))
+    append(log)
+    read = SourceInUse.read
+
+    def growing(*given):
+        read(*given)
+        for path in (log, checkpoint) if writer == "grows" else (log,):
+            append(path)
+
+    monkeypatch.setattr(SourceInUse, "read", growing)
+    with checkpoint.open("ab" if writer == "pauses" else "rb"):
+        words = "cp", "-a", source, "a:", "--json", "--pack", pack, *hosts.flags
+        done = call(*words, env=hosts.env, cwd=hosts.folder)
+    (failed,) = done.final["failed"]
+    assert done.code and "w.bin': it is still being written" in failed["message"]
+    copied = contents(hosts.folder / "hosts/a")
+    assert copied[source.removeprefix("m/") if source != "m" else "m/w.bin"] == WEIGHTS
+    assert source != "m" or copied["m/log"] == b"line\n" * 2
+    monkeypatch.undo()
+    assert hosts.cp("-a", source, "a:").code == 0
+    assert checkpoint.read_bytes() in contents(hosts.folder / "hosts/a").values()
+    assert not list(hosts.folder.glob("hosts/a/.before-strew"))
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize(("pack", "code"), [("auto", 0), ("always", InputChangedError.exit_code)])
+def test_growth_that_a_host_could_not_judge_is_an_error(hosts, monkeypatch, pack, code):
+    assert hosts.cp("m", "a:").code == 0
+    append(log := hosts.folder / "m/sub/notes")
+    report = Offer.report
+    monkeypatch.setattr(Offer, "report", lambda *given: append(log) or report(*given))
+    words = "cp", "m", "a:", "--json", "--pack", pack, *hosts.flags
+    done = call(*words, env=hosts.env, cwd=hosts.folder)
+    (warning,) = (event for event in done.events if event["type"] == "warning")
+    assert done.code == code and "'sub/notes'" in warning["message"]
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_links_that_leave_an_archive_are_named(hosts):
+    for name, target in {"blob": "../blobs/1", "absolute": "/data/1", "inside": "w.bin"}.items():
+        (hosts.folder / "m" / name).symlink_to(target)
+    done = hosts.cp("-a", "m", "a:", "--json")
+    (warning,) = (event for event in done.events if event["type"] == "warning")
+    assert done.code == 0 and "'absolute', 'blob'; --follow-links" in warning["message"]
+    assert os.readlink(hosts.folder / "hosts/a/m/blob") == "../blobs/1"
 
 
 @pytest.mark.parametrize("is_reopened", [False, True])

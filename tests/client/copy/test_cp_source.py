@@ -1,18 +1,24 @@
 """How a host recognises the source of `strew cp`."""
 
 import errno
+import os
 import shutil
+import tempfile
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from strew.client.copy.source import Source, stamp_of
+from strew.client.copy.offer import Offer
+from strew.client.copy.source import Source, stamp_for
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
+from strew.store.merge.rules import MERGING
 from strew.store.system.identity import Identity
+from tests.cli.commands.test_cp import hosts as hosts
 from tests.client.get.test_get import manifest_of
+from tests.support.processes import call
 
 
 @pytest.fixture
@@ -38,17 +44,55 @@ def test_targets_that_overlap_the_source(tmp_path: Path, manifest: Manifest) -> 
 
 def test_a_source_on_another_machine(tmp_path: Path, manifest: Manifest) -> None:
     path = tmp_path / "top/m"
-    source = replace(Source.of(path), stamp=stamp_of(path, manifest))
+    source = replace(Source.of(path), stamp=stamp_for(path, manifest, MERGING))
     shared = replace(source.identity, machine="", device=0)
     assert replace(shared, path=b"/another/mount/m").is_at(path)
     assert replace(shared, inode=0).is_at(path) and replace(shared, changed_ns=0).is_at(path)
     assert not replace(shared, inode=0, changed_ns=0).is_at(path)
     if source.identity.machine:
         assert not replace(source.identity, machine="a clone of its disk").is_at(path)
-    source.require_files(path, manifest)
+    source.require_files(path, manifest, MERGING)
     (path / "file").write_text("another text")
     with pytest.raises(UsageError, match="its files differ"):
-        source.require_files(path, manifest)
+        source.require_files(path, manifest, MERGING)
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("change", ["edit", "chmod", "extra file"])
+def test_a_clone_is_not_the_source(tmp_path: Path, manifest: Manifest, change: str) -> None:
+    path, rules = tmp_path / "top/m", replace(MERGING, deletes="all")
+    if not Identity.of(path).machine:
+        pytest.skip("needs a local disk")
+    source = replace(Source.of(path), stamp=stamp_for(path, manifest, rules))
+    changed = path / ("sub" if change == "extra file" else "file")
+    before = changed.stat()
+    while changed.stat().st_ctime_ns == before.st_ctime_ns:
+        if change == "edit":
+            changed.write_text("TEXT")
+        elif change == "chmod":
+            changed.chmod(0o700)
+        else:
+            os.close(tempfile.mkstemp(dir=changed)[0])
+    assert source.is_target(path)
+    with pytest.raises(UsageError, match="its files differ"):
+        source.require_files(path, manifest, rules)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+def test_a_host_with_the_identity_of_the_source_compares_its_files(
+    hosts, monkeypatch, pack
+) -> None:
+    words = "cp", "m", f"a:{hosts.folder}", "--json", "--pack", pack, *hosts.flags
+    with (hosts.folder / "m/log").open("ab", buffering=0) as log:
+        log.write(b"line")
+        stamp = Offer.stamp
+        monkeypatch.setattr(Offer, "stamp", lambda *given: (stamp(*given), log.write(b"line"))[0])
+        assert call(*words, env=hosts.env, cwd=hosts.folder).code == 0
+    monkeypatch.setattr(Offer, "stamp", lambda *given: bytes(32))
+    (failed,) = call(*words, env=hosts.env, cwd=hosts.folder).final["failed"]
+    assert "its files differ" in failed["message"]
 
 
 def test_a_disk_that_does_not_answer_may_have_the_source(

@@ -18,7 +18,7 @@ import strew
 from strew.client.copy.messages import HostAddresses, Introduction
 from strew.client.copy.order import REVISION, Order
 from strew.client.copy.receiver import receive
-from strew.client.copy.source import Source, stamp_of
+from strew.client.copy.source import Source, stamp_for
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push.request import Push
 from strew.client.share import own_address, shared
@@ -28,7 +28,7 @@ from strew.content.selection import EVERYTHING, Selection
 from strew.errors import ProtocolError, StrewError, UsageError
 from strew.settings.config import load
 from strew.store.ingest.scanning import KeptAttributes
-from strew.store.merge.rules import MergeRules
+from strew.store.merge.rules import MERGING, MergeRules
 from strew.tasks import Tasks
 from tests.agent.gossiping_fleet import content, until, write
 from tests.cli.commands.test_cp import portrait
@@ -70,7 +70,7 @@ async def sharing(selection=EVERYTHING):
         Share(push=push, listen=Address(LOCAL, 0)), load().settings, Heard()
     ) as offer:
         source = dataclasses.replace(
-            Source.of(path := Path("top/src")), stamp=stamp_of(path, offer.manifest)
+            Source.of(path := Path("top/src")), stamp=stamp_for(path, offer.manifest, MERGING)
         )
 
         def order(folder, **fields):

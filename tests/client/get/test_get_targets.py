@@ -5,9 +5,11 @@ import pty
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from strew.store.system.identity import Identity
 from tests.store.merges import texts, write
 from tests.support.processes import PATIENCE_S, Running, call, environment, run
 
@@ -46,6 +48,22 @@ def test_a_ticket_replaces_none_of_its_own_files(tmp_path: Path) -> None:
     finally:
         sharer.stop()
     assert texts(source) == files
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.slow
+def test_the_folder_of_a_clone_is_not_what_a_ticket_shares(tmp_path: Path, monkeypatch) -> None:
+    source, env = write(tmp_path / "top/m", {"a": "1"}), environment(tmp_path / "home")
+    sharer = Running("share", "m", "--listen", "127.0.0.1", env=env, cwd=source.parent)
+    try:
+        get = ("get", sharer.event("shared")["ticket"])
+        assert call(*get, env=env, cwd=source.parent).code == 0
+        clone = write(tmp_path / "clone/m", {"a": "2"})
+        monkeypatch.setattr(Identity, "of", Mock(return_value=Identity.of(source)))
+        done = call(*get, env=env, cwd=clone.parent)
+        assert done.code == 2 and "its times differ" in done.err
+    finally:
+        sharer.stop()
 
 
 @pytest.mark.parametrize("flag", ["--output", "--from"])

@@ -1,16 +1,14 @@
 """Generated trees, merged by strew and by `rsync -a`. The manual lists the differences."""
 
-import itertools
 import os
 import random
-import shlex
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from strew.content.selection import AmbiguousExclusions, Selection
+from strew.content.selection import Selection
 from strew.errors import UsageError
 from strew.store.ingest.scanning import KeptAttributes, scan
 from tests.store.merges import merge, picture, texts, write
@@ -134,59 +132,20 @@ def test_only_what_rsync_overwrites_is_lost(tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.guard("lost data")
 @pytest.mark.parametrize(
-    ("pattern", "is_refused"),
+    "pattern",
     [
-        *((each, True) for each in ("m/out", "/m/out/", "runs/ckpt", "ckpt/*.pt", "m/conf")),
-        *(
-            (each, False)
-            for each in ("/runs/ckpt", "./runs/ckpt", "**/runs/ckpt", "exp/runs", "x/y")
-        ),
+        *("m/out", "/m/out/", "runs/ckpt", "ckpt/*.pt", "m/conf", "*/out"),
+        *("/runs/ckpt", "./runs/ckpt", "**/runs/ckpt", "exp/runs", "x/y"),
     ],
 )
-def test_delete_destroys_nothing_that_rsync_excludes(tmp_path: Path, pattern, is_refused) -> None:
+def test_delete_destroys_nothing_that_rsync_excludes(tmp_path: Path, pattern: str) -> None:
     source = write(tmp_path / "m", {"exp/train": "new", "conf": "new"})
     mine = dict.fromkeys(("out/best", "exp/runs/ckpt/1.pt", "conf"), "mine")
     ours, theirs = write(tmp_path / "a/m", mine), write(tmp_path / "b/m", mine)
     command = ["rsync", "-a", "--delete", f"--exclude={pattern}", source, theirs.parent]
     subprocess.run(command, check=True)
-    flags = {"deletes": "all", "selection": Selection.of(None, pattern)}
-    if is_refused:
-        with pytest.raises(UsageError, match="protects in rsync"):
-            merge(source, ours, **flags)
-        assert texts(ours) == mine and "mine" in texts(theirs).values()
-    else:
-        merge(source, ours, **flags)
-        assert texts(ours) == texts(theirs)
-
-
-@pytest.mark.slow
-@pytest.mark.guard("lost data")
-def test_the_advice_protects_all_that_rsync_excludes(tmp_path: Path) -> None:
-    paths = ["/".join(names) for names in itertools.product(("m", "out", "[x"), repeat=3)]
-    source, rng = write(tmp_path / "m", dict.fromkeys(paths, "")), random.Random(0)
-    generated = (
-        rng.choice(("", "", "/", "**/"))
-        + "/".join(rng.choices(("m", "out", "*", "?", "**", "**m", r"\[x"), k=rng.randint(1, 3)))
-        + rng.choice(("", "", "/", "/***"))
-        for _ in range(50)
-    )
-    for pattern in ("*/out", "**/m/out", "**/*/out", "m", "m/***", *generated):
-        listed = subprocess.check_output(["rsync", "-r", f"--exclude={pattern}", source], text=True)
-        selection = Selection.of(None, pattern)
-        for path in paths:
-            if f" m/{path}\n" in listed or not selection.matcher()(path, False):
-                continue
-            if "/" not in pattern.strip("/"):  # it matches the folder, so rsync copies nothing
-                assert not listed
-                AmbiguousExclusions(selection, "m").check(path, is_folder=False)
-                continue
-            with pytest.raises(UsageError) as refused:
-                AmbiguousExclusions(selection, "m").check(path, is_folder=False)
-            words = shlex.split(refused.value.hint)
-            wider, same = (Selection.of(None, word) for word in words if "/" in word)
-            assert not wider.matcher()(path, False), pattern
-            assert all(same.matcher()(p, False) == selection.matcher()(p, False) for p in paths)
-            AmbiguousExclusions(same, "m").check(path, is_folder=False)
+    merge(source, ours, deletes="all", selection=Selection.of(None, pattern))
+    assert texts(ours) == texts(theirs)
 
 
 @pytest.mark.guard("lost data")

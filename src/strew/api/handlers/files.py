@@ -54,7 +54,7 @@ from strew.net.sockets.limits import ByteRate
 from strew.protocol.addresses import is_same_machine
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
-from strew.store.system.identity import Identity
+from strew.store.system.identity import Identity, stamp_of
 from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread
 
@@ -115,7 +115,7 @@ class FileHandlers:
         if CHUNK in request.query and not path:
             return await self._chunk(request, manifest)
         if PLACE in request.query and request.method == hdrs.METH_HEAD:
-            if not path and (source := await in_thread(self._source, artifact)):
+            if not path and (source := await in_thread(self._source, manifest)):
                 return web.Response(headers=_BINARY | {places.SOURCE_HEADER: source})
             if _is_local(request):
                 place = await in_thread(self._place, manifest, path)
@@ -215,12 +215,14 @@ class FileHandlers:
             base = None
         return await self._records(manifest, indexes, _position(rate), base)
 
-    def _source(self, artifact: ArtifactId) -> str:
+    def _source(self, manifest: Manifest) -> str:
         """The value of places.SOURCE_HEADER; empty unless this process shares a user's files."""
-        stored = self._store.find(artifact)
+        stored = self._store.find(manifest.id)
         if stored and stored.kind == "external" and stored.path:
             with as_disk_errors("read", stored.path), contextlib.suppress(FileNotFoundError):
-                return msgspec.json.encode(Identity.of(stored.path).with_hashed_path()).decode()
+                identity = Identity.of(stored.path).with_hashed_path()
+                stamp = stamp_of(stored.path, manifest.entries)
+                return msgspec.json.encode((identity, stamp)).decode()
         return ""
 
     def _place(self, manifest: Manifest, path: str) -> str:

@@ -95,7 +95,12 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
         warn_of(hosts, out)
     logins.report(out)
     sent = Sent(offer.manifest, offer.sent_bytes, offer.saved_bytes)
-    error = await in_thread(offer.report)
+    has_replaced = any(
+        host.needs_node and host.outcome.merged.replaced_files
+        for host in hosts.machines.values()
+        if host.outcome and host.outcome.merged
+    )
+    error = await in_thread(offer.report, has_replaced)
     code = report(hosts, sent, out, is_dry_run=request.rules.is_dry_run)
     if code or error is None:
         return code
@@ -326,9 +331,10 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
     )
     if ticket:
         answers = await offer.answers()
-        rules = replace(rules, spared=tuple(answers.spared))
-        source = source and replace(source, stamp=await in_thread(offer.stamp, answers.manifest))
-    selection = EVERYTHING if push.hf_cache else push.kept.selection  # a cache has other paths
+        unfinished = await in_thread(offer.unfinished_for_nodes)
+        rules = replace(rules, spared=tuple(answers.spared), unfinished=unfinished)
+        stamp = await in_thread(offer.stamp, answers.manifest, unfinished)
+        source = source and replace(source, stamp=stamp)
     order = Order(
         ticket=ticket,
         name=os.fsencode(name),
@@ -336,7 +342,7 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
         folder=os.fsencode(request.folder),
         replace=request.replace,
         port=request.share.listen.port,
-        selection=selection.in_folder(name if is_tree else ""),
+        selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
         rules=rules,
         has_tunnel=True,

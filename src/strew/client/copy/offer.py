@@ -6,11 +6,12 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from strew.client.copy.login.answers import Answers
-from strew.client.copy.source import Source, stamp_of
+from strew.client.copy.source import Source, stamp_for
 from strew.client.loading import lean_aiohttp, without_collection
 from strew.client.output.listener import Listener, run_with_progress
 from strew.client.output.text import counted, first_few
@@ -19,6 +20,7 @@ from strew.client.push.last_push import subject_of_share, update_last_push
 from strew.client.push.local_input import tell_of_reading, without_own_folders
 from strew.client.push.request import is_path
 from strew.client.share_request import Share
+from strew.content.listing import encoded
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, InputChangedError, StrewError
 from strew.late_imports import import_late
@@ -66,6 +68,8 @@ class Offer:
         source = share.push.source
         self.path = expanded(source) if isinstance(source, str) and is_path(source) else None
         self._files: SourceInUse | None = None
+        self._told_nodes: tuple[bytes, ...] | None = None
+        """The unfinished files that the first order with a ticket has named."""
         self._begin()
 
     def _begin(self) -> None:
@@ -91,8 +95,20 @@ class Offer:
             return manifest.root.path, manifest.is_tree, await in_thread(Source.of, self.path)
         return manifest.root.path, manifest.is_tree, None
 
-    def stamp(self, manifest: Manifest) -> bytes:
-        return stamp_of(self.path, manifest) if self.path is not None else b""
+    def unfinished(self) -> tuple[bytes, ...]:
+        """See `MergeRules.unfinished`. It blocks."""
+        return tuple(map(encoded, self._files.unfinished())) if self._files is not None else ()
+
+    def unfinished_for_nodes(self) -> tuple[bytes, ...]:
+        """The same for hosts that cannot ask again before they change their targets."""
+        paths = self.unfinished()
+        if self._told_nodes is None:
+            self._told_nodes = paths
+        return paths
+
+    def stamp(self, manifest: Manifest, unfinished: tuple[bytes, ...]) -> bytes:
+        rules = replace(self._rules, unfinished=unfinished)
+        return stamp_for(self.path, manifest, rules) if self.path is not None else b""
 
     async def run(self) -> None:
         """Offer the source until cancelled. Raises StrewError if it cannot be read, or changes."""
@@ -195,9 +211,9 @@ class Offer:
             subject = subject_of_share(files.manifest)
             await update_last_push(self._settings, subject, files.manifest, files.chunk)
 
-    def report(self) -> StrewError | None:
+    def report(self, has_replaced: bool) -> StrewError | None:
         """Name the paths that were left out, or have changed. Returns the error for the exit
-        code."""
+        code. `has_replaced` says whether a host with a node has replaced any file."""
         left_out = self._files.left_out if self._files is not None else {}
         for reason, why in _WHY_NOT_COPIED.items():
             if paths := [repr(path) for path, found in left_out.items() if found == reason]:
@@ -206,6 +222,15 @@ class Offer:
         if self._rules.deletes == "all" and self._files is not None and self._files.is_incomplete:
             self._out.warn("--delete was skipped, as files may have moved to what was left out")
         outdated = list(map(repr, self._files.outdated())) if self._files is not None else []
+        grown = self._files.grown() if self._files is not None else []
+        if has_replaced and self._files is not None and self._told_nodes is not None:
+            late = (path for path in grown if encoded(path) not in self._told_nodes)
+            outdated = sorted({*outdated, *map(repr, filter(self._files.was_active, late))})
+        if paths := [path for path in map(repr, grown) if path not in outdated]:
+            self._out.warn(
+                f"{counted(len(paths), 'file')} grew during the copy, so hosts lack the end: "
+                f"{first_few(paths, LISTED_MAX)}"
+            )
         if outdated:
             self._out.warn(
                 f"{counted(len(outdated), 'file')} changed during the copy, so hosts may have an "

@@ -35,6 +35,7 @@ from strew.errors import UsageError
 from strew.net.sockets.paths import is_own_address
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
+from strew.store.merge.rules import MergeRules
 from strew.tasks import Tasks, in_thread
 
 ALIVE_EVERY_S: Final = 5.0
@@ -94,7 +95,7 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
         membership = joined(ticket, settings, port)
     async with membership as (fleet, manifest), AsyncExitStack() as stack:
         if order.source is not None and own is not None:
-            outcome = await _source_as_result(order.source, own, manifest)
+            outcome = await _source_as_result(order.source, own, manifest, order.rules)
         else:
             await in_thread(order.target, manifest.root.path, is_tree=manifest.is_tree)
             request = Get(
@@ -117,9 +118,11 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
         await asyncio.Event().wait()
 
 
-async def _source_as_result(source: Source, target: Path, manifest: Manifest) -> Downloaded:
+async def _source_as_result(
+    source: Source, target: Path, manifest: Manifest, rules: MergeRules
+) -> Downloaded:
     """The result for a target that is the source itself. Raises UsageError unless the target has
     the files of the source."""
-    await in_thread(source.require_files, target, manifest)
+    await in_thread(source.require_files, target, manifest, rules)
     path, size_bytes = await in_thread(os.path.realpath, target), manifest.size_bytes
     return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0)

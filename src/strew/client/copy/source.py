@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strew.errors import UsageError
-from strew.store.system.identity import Identity
-from strew.store.system.posix import as_disk_errors, is_local_disk
+from strew.store.system.identity import Identity, is_same_stamp, stamp_of
+from strew.store.system.posix import as_disk_errors
 
 if TYPE_CHECKING:
+    from strew.store.merge.rules import MergeRules
     from strew.store.merge.survey import Version
 
 
@@ -49,28 +48,15 @@ class Source:
             hint="choose another path, or leave this host out",
         )
 
-    def is_certain(self, target: Path) -> bool:
-        """Whether `is_target` cannot be wrong, because no other machine can have these disks."""
-        return bool(self.identity.machine) and is_local_disk(target)
-
-    def require_files(self, target: Path, version: Version) -> None:
+    def require_files(self, target: Path, version: Version, rules: MergeRules) -> None:
         """Raises UsageError unless the files at a target have the source's lengths and times."""
-        if stamp_of(target, version) != self.stamp:
+        if not is_same_stamp(stamp_for(target, version, rules), self.stamp):
             raise UsageError(
                 f"{str(target)!r} seems to be the source of this copy, but its files differ",
                 hint="if the machines share it, leave this host out; else choose another folder",
             )
 
 
-def stamp_of(root: Path, version: Version) -> bytes:
-    """A hash of the lengths and times of the files. Some mounts show only whole seconds."""
-    stamp = sha256()
-    for entry in version.entries:
-        if entry.kind == "file":
-            with suppress(OSError):
-                status = os.stat(
-                    os.path.join(root, entry.path) if version.root.kind == "dir" else root
-                )
-                stamp.update(b"%d %d" % (status.st_size, int(status.st_mtime)))
-            stamp.update(b"\n")
-    return stamp.digest()[:16]
+def stamp_for(root: Path, version: Version, rules: MergeRules) -> bytes:
+    """The stamp of what a copy is to make equal, without the files that are being written."""
+    return stamp_of(root, version.entries, rules.unfinished, with_names=rules.deletes == "all")

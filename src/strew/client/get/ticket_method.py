@@ -23,7 +23,7 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
 from strew.errors import DeniedError, IntegrityError, NotFoundError, UnavailableError, UsageError
 from strew.settings.settings import Settings
-from strew.store.system.identity import Identity
+from strew.store.system.identity import Identity, is_same_stamp, stamp_of
 from strew.store.system.mounts import is_below
 from strew.store.system.posix import as_disk_errors
 from strew.tasks import in_thread
@@ -112,17 +112,19 @@ async def _is_source(target: Path, method: TicketMethod) -> bool:
             with suppress(NotFoundError, DeniedError):  # it shares an address, or is older
                 header = await sharer.place_header(artifact, "", token, SOURCE_HEADER)
     try:
-        source = json.decode(header, type=Identity) if header else None
+        source, stamp = json.decode(header, type=tuple[Identity, bytes]) if header else (None, b"")
     except DecodeError:
         raise IntegrityError(f"{method.fleet.sharer} sent an invalid {SOURCE_HEADER}") from None
     if source is None or not await in_thread(source.is_at, target):
         return False
     with as_disk_errors("read", target):
         here = await in_thread(Identity.of, target)
+        own_stamp = await in_thread(stamp_of, target, method.manifest.entries)
     # two disks can have the same inode at the same path
-    if not (here.machine and source.machine) and here.changed_ns != source.changed_ns:
+    is_other = not (here.machine and source.machine) and here.changed_ns != source.changed_ns
+    if is_other or not is_same_stamp(own_stamp, stamp):
         raise UsageError(
-            f"{str(target)!r} seems to be what this ticket shares, but its time differs",
+            f"{str(target)!r} seems to be what this ticket shares, but its times differ",
             hint="if the machines share it, use it without a download; else choose another path",
         )
     return True

@@ -104,7 +104,7 @@ async def tell_of_reading(
 ) -> None:
     """Say what of a source is not kept or left out, and which patterns match nothing."""
     for note in notes:
-        out.note(note)
+        out.warn(note)
     for own in sorted(kept.own_folders.found if kept.own_folders else ()):
         out.warn(f"{own!r} is left out: it is a data folder of strew")
     if kept.selection:

@@ -3,7 +3,10 @@
 A file that has only grown, as a log does, is sent up to its listed length. Only a digest can tell
 it from a file that was rewritten, so it is listed again when it first grows, and hashed then. Any
 other file that changes is left out, unless there is a snapshot of it. A further reading reads only
-the chunks around the changed files."""
+the chunks around the changed files.
+
+Nothing here tells a log from a checkpoint that is being saved anew. Only a host can, by the file
+that it has, so it is told which files are `unfinished`."""
 
 import contextlib
 import os
@@ -15,6 +18,7 @@ from pathlib import Path
 from blake3 import blake3
 from msgspec import structs
 
+from strew import clocks
 from strew.content.digest import digest_of
 from strew.content.listing import Entry, order_of
 from strew.content.manifest import Manifest
@@ -23,6 +27,7 @@ from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import (
     CHANGED,
+    IDENTITY_WORDS,
     REMOVED,
     UNREADABLE,
     KeptAttributes,
@@ -33,6 +38,7 @@ from strew.store.ingest.scanning import (
     scan,
 )
 from strew.store.ingest.snapshots import SourceFiles, read_beginning, recent_files, take_snapshots
+from strew.store.ingest.writers import is_open_for_writing
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors, changed
 from strew.store.system.signatures import SIGNATURE_WORDS, signature_of
@@ -42,6 +48,9 @@ _BLOCK_BYTES = 1 << 20
 
 _SNAPSHOTS_FIRST, _SNAPSHOTS_LATER = 256, 20_000
 """The most snapshots before, and after, a change has made the copy begin again."""
+
+ACTIVE_NS = 60 * 10**9
+"""A file that has rested for this long counts as whole, even if a program has it open."""
 
 
 class SourceInUse:
@@ -66,12 +75,20 @@ class SourceInUse:
         self._listed_late: set[str] = set()
         self._beginnings: dict[str, bytes] = {}
         """The digest of each growing file up to its listed length."""
+        self._grown: set[str] = set()
+        self._recent: dict[str, bool] = {}
+        """The files that were written last, and whether they had not rested yet."""
 
     def read(self, on_progress: ProgressCallback | None = None) -> None:
         """Make the manifest. Raises DiskError, and InputChangedError if the source is a single file
         that has changed."""
         self._files.close_files()
         take_snapshots(self.scanned, recent := recent_files(self.scanned, self._snapshots_max))
+        rested_ns = clocks.unix_ns() - ACTIVE_NS
+        for index in sorted(recent):
+            is_active = self.scanned.identity(index)[IDENTITY_WORDS - 1] > rested_ns
+            path = self.scanned.entries[index].path
+            self._recent[path] = self._recent.get(path, False) or is_active
         self._revise((index, "") for index in sorted(recent))
         while True:
             opened: dict[int, str] = {}
@@ -122,14 +139,41 @@ class SourceInUse:
         """The paths at which hosts must keep what they have; '' stands for all."""
         return [*self.left_out, *[""] * self.is_incomplete]
 
+    def grown(self) -> list[str]:
+        """The files of the manifest that have grown since they were first listed, as far as that is
+        known."""
+        longer = filter(self._is_longer, self._recent.keys() - self._grown - self.left_out.keys())
+        self._grown.update(list(longer))
+        return sorted(self._grown - self.left_out.keys())
+
+    def _whole(self, path: str) -> str:
+        return f"{self.scanned.root}/{path}" if self.scanned.is_tree else self.scanned.root
+
+    def _is_longer(self, path: str) -> bool:
+        source = self.scanned
+        entry = source.entries[source.listing.find(path)]
+        with contextlib.suppress(OSError):  # `outdated` reports it
+            return os.stat(source.path_of(entry)).st_size > entry.size_bytes
+        return False
+
+    def was_active(self, path: str) -> bool:
+        """Whether a file was written just before it was read."""
+        return self._recent.get(path, False)
+
+    def unfinished(self) -> list[str]:
+        """The files of which the manifest may have only a beginning: they have grown, or were
+        active and are still open for writing."""
+        active = filter(self.was_active, self._recent.keys() - self.left_out.keys())
+        opened = [path for path in active if is_open_for_writing(self._whole(path))]
+        return sorted({*opened, *self.grown()})  # in this order, as a writer may finish meanwhile
+
     def outdated(self) -> list[str]:
         """The files of the manifest that were rewritten or removed after they were read, as far as
         that is known."""
         source, found = self.scanned, self._listed_late - self.left_out.keys()
         for path, content in source.snapshots.items():
             try:  # an empty file may have been about to be rewritten
-                whole_path = f"{source.root}/{path}" if source.is_tree else source.root
-                if read_beginning(whole_path, len(content) or 1)[0] != content:
+                if read_beginning(self._whole(path), len(content) or 1)[0] != content:
                     found.add(path)
             except OSError:
                 found.add(path)
@@ -166,6 +210,8 @@ class SourceInUse:
             elif not reason and not source.is_unchanged(index, status):
                 if entry.path not in self._beginnings:
                     grown[index] = status
+                if status.st_size > entry.size_bytes:
+                    self._grown.add(entry.path)
                 reason = "" if self._has_only_grown(index, entry, status) else CHANGED
             if reason and not source.is_tree:
                 raise changed(source.root, reason)

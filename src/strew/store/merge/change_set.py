@@ -25,7 +25,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from strew.content.paths import is_strews
-from strew.content.selection import NOTHING, AmbiguousExclusions, Match
+from strew.content.selection import NOTHING, Match
 from strew.errors import UsageError
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
@@ -116,7 +116,7 @@ class ChangeSet:
         self._superseded: set[str] = set()
         """The unedited files and links that came by the same name, and leave."""
         self._spared = {path.decode("utf-8", "surrogateescape") for path in rules.spared}
-        self._exclusions = AmbiguousExclusions(rules.selection, version.root.path)
+        self._top = rules.selection.in_folder(version.root.path).top()
         self._kind = kind_at(survey.place.root)
         self.is_missing = survey.is_tree and self._kind != "dir"
         """Whether the target is a folder that is yet to be created."""
@@ -297,7 +297,7 @@ class ChangeSet:
         for folder in survey.unlisted if self._deletes == "all" else ():
             self.fail(folder, "delete files in", "this user may not read it")
         for folder, names in survey.others.items():
-            self._look_at(folder, names, self.rules.selection.top().of_folder(folder))
+            self._look_at(folder, names, self._top.of_folder(folder))
         unsettled = {*survey.with_content(DIFFERS), *survey.with_content(UNDECIDED)}
         for index in sorted(unsettled | survey.unadjusted):
             try:
@@ -345,7 +345,7 @@ class ChangeSet:
         if status is None or entry.kind == "dir" or not stat.S_ISDIR(status.st_mode):
             return status
         if self.survey.is_tree and self._folder_goes(
-            path, self.rules.selection.top().of_folder(path), is_in_the_way=True
+            path, self._top.of_folder(path), is_in_the_way=True
         ):
             self._leave(path, is_folder=True)
             return None
@@ -382,8 +382,6 @@ class ChangeSet:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        if content != SAME and self._deletes == "all" and survey.is_tree and not is_own:
-            self._exclusions.check(entry.path, is_folder=is_folder)
         is_kept = is_folder or (content != SAME and self._would_lose(entry, status, is_own=is_own))
         return "replace and keep" if is_kept else "replace"
 
@@ -488,8 +486,6 @@ class ChangeSet:
         return do_all_go
 
     def _leave(self, path: str, *, is_folder: bool) -> None:
-        if self._deletes == "all":
-            self._exclusions.check(path, is_folder=is_folder)
         self.leaving.append(LeavingPath(path, is_folder))
 
     def _folder_goes(self, path: str, match: Match, *, is_in_the_way: bool) -> bool:

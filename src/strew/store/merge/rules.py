@@ -44,6 +44,8 @@ class MergeRules:
     spared: tuple[bytes, ...] = ()
     """Paths that the source has, but that could not be read. What is there at the target stays.
     With the empty path, --delete removes nothing."""
+    unfinished: tuple[bytes, ...] = ()
+    """Paths of the files that a program is still writing at the source; see `hold_back`."""
     owners: Owners = "none"
     is_private: bool = False
     """Whether the target is in strew's data folder, where only its own links change a ctime."""

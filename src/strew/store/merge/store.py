@@ -25,7 +25,8 @@ from strew.store.merge.merging import Merging
 from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED
 from strew.store.merge.target_paths import TargetPaths
-from strew.store.merge.tree import naming_paths
+from strew.store.merge.tree import Tree, naming_paths
+from strew.store.merge.unfinished import hold_back
 from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import LocalFilling, OnContent
 from strew.store.system.folders import kind_at
@@ -122,6 +123,8 @@ class MergingStore(DiskStore):
         for index in change_set.new:
             placement.copy_shared(manifest, index)
         installing.require_untouched(copy)
+        stage = Tree(placement.root, is_tree=manifest.is_tree, inode=copy.part_inode)
+        hold_back(change_set, stage, self._rules.unfinished)
         merging = Merging(change_set, placement.root, self._catalogue.room, copy.part_inode)
         try:
             merging.prepare()

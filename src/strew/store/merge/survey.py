@@ -6,7 +6,6 @@ the file is as strew left it, and else by reading it."""
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import stat
 from array import array
@@ -22,7 +21,7 @@ from strew.store.merge.runs import DIGEST_BYTES, FILES_MIN, Run, in_runs
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.merge.tree import Tree
 from strew.store.system.folders import join, kind_at
-from strew.store.system.linux import SEEK_DATA
+from strew.store.system.own_writes import has_empty_holes
 from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 
 if TYPE_CHECKING:
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
 
 DIFFERS, UNDECIDED, SAME = range(3)
 """How the content of a file at the target compares with its entry."""
-
-_BLOCK_BYTES: Final = 1 << 20
 
 _LISTED: Final = attrgetter(
     "st_mode", "st_mtime_ns", "st_ino", "st_size", "st_uid", "st_gid", "st_ctime_ns"
@@ -282,14 +279,9 @@ def has_holes(files: Tree, entry: Entry) -> bool:
     covers these."""
     try:
         with files.opened(entry.path) as fd:
-            start_bytes = 0
-            for offset, length in (*extents_of(entry), (entry.size_bytes, 0)):
-                if start_bytes < offset and not _is_zero(fd, start_bytes, offset):
-                    return False
-                start_bytes = offset + length
+            return has_empty_holes(fd, entry)
     except (FileNotFoundError, PermissionError):
         return False
-    return True
 
 
 def indexes_of(value: int, values: bytearray) -> Iterator[int]:
@@ -302,19 +294,3 @@ def indexes_of(value: int, values: bytearray) -> Iterator[int]:
 def extents_of(entry: Entry) -> Sequence[tuple[int, int]]:
     """The offset and the length of each piece of data in a file."""
     return ((0, entry.size_bytes),) if entry.extents is None else entry.extents
-
-
-def _is_zero(fd: int, start_bytes: int, end_bytes: int) -> bool:
-    """Whether a part of a file has only zeros. Its holes are not read."""
-    while True:
-        try:
-            start_bytes = os.lseek(fd, start_bytes, SEEK_DATA)
-        except OSError as error:
-            if error.errno == errno.ENXIO:  # only a hole follows
-                return True
-        if start_bytes >= end_bytes:
-            return True
-        block = os.pread(fd, min(_BLOCK_BYTES, end_bytes - start_bytes), start_bytes)
-        if not block or block.count(0) != len(block):
-            return False
-        start_bytes += len(block)

@@ -131,6 +131,8 @@ class OwnWrites:
             self._stamps[index] = hash(found) | 1
 
     def _written(self) -> Iterator[tuple[int, Entry]]:
+        if 2 * self._stamps.count(0) < len(self._stamps):  # entries are unpacked faster in a row
+            return compress(enumerate(self._entries), self._stamps)
         return ((index, self._entries[index]) for index in compress(count(), self._stamps))
 
 

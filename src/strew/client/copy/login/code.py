@@ -22,7 +22,7 @@ _BY_PACKAGE: Final = {
     "strew.store.ingest": "own_folders",
     "strew.store.target": "hidden locks mark shared_lock",
     "strew.store.merge": "aside change_set marking merging messages metadata rules runs staging "
-    "survey target_paths tree",
+    "survey target_paths tree unfinished",
     "strew.client.copy": "order source",
     "strew.client.copy.login": "blocks channel frames host host_limits listed stage_lock",
 }

@@ -46,7 +46,7 @@ _Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class _Question(msgspec.Struct):
-    about: Literal["list", "manifest", "digests", "data", "stamp"]
+    about: Literal["list", "manifest", "digests", "data", "unfinished", "stamp"]
     ranges: tuple[tuple[_Count, _Count, _Count], ...] = ()
     rate_bytes_per_s: float | None = None
     former: str = ""
@@ -151,8 +151,12 @@ class Feeder:
                 return await self._send_data(question, answers, size_bytes)
             case "digests":
                 found = [await self._made(partial(answers.digests, question.ranges))]
-            case "stamp":
-                found = [answer(await in_thread(self._all.offer.stamp, answers.manifest))]
+            case "unfinished" | "stamp":
+                offer = self._all.offer
+                paths = await self._made(offer.unfinished)
+                found = [answer(b"\0".join(paths))]
+                if question.about == "stamp":
+                    found.append(answer(await in_thread(offer.stamp, answers.manifest, paths)))
             case _:
                 found = await self._entries(question, answers)
         for each in found:

@@ -8,7 +8,8 @@ as one or more events `ask`. The sender answers with frames: kind (1 byte), leng
                that MANIFEST_WANTED, if the sender does not know the host's version
     digests    a digest for each block of some ranges
     data       the bytes of some ranges, as DATA and PACKED; the host confirms each with `took`
-    stamp      see strew.client.copy.source
+    unfinished the paths of the files that are being written now; see `MergeRules.unfinished`
+    stamp      see strew.store.system.identity; before it, the answer to `unfinished`
 
 The sender may answer any of them with NODE. The host then says `ready` again once it can run a
 node, and gets an order with a ticket. An empty line in place of the first order means the same.

@@ -28,6 +28,7 @@ from strew.store.merge.rules import Merged
 from strew.store.merge.survey import Survey
 from strew.store.merge.target_paths import TargetPaths, without_new_folders
 from strew.store.merge.tree import Tree, naming_paths
+from strew.store.merge.unfinished import hold_back
 from strew.store.system.own_writes import OwnWrites
 from strew.store.system.posix import as_disk_errors, free_bytes_at, no_room_error
 from strew.store.system.room import UNLIMITED, Room
@@ -104,10 +105,13 @@ class _Receiving:
         assert source is not None
         channel.ask("list")
         _, listed = channel.answer(), Listed(channel.answer(), b"")
-        if not source.is_certain(target):
-            channel.ask("stamp")
-            replace(source, stamp=channel.answer()).require_files(target, listed)
+        channel.ask("stamp")
+        rules = replace(self._order.rules, unfinished=self._unfinished())
+        replace(source, stamp=channel.answer()).require_files(target, listed, rules)
         return listed
+
+    def _unfinished(self) -> tuple[bytes, ...]:
+        return tuple(filter(None, self._channel.answer().split(b"\0")))
 
     def _compare(self, target: Path) -> tuple[Listed, ChangeSet]:
         order, channel = self._order, self._channel
@@ -164,6 +168,9 @@ class _Receiving:
                 with as_disk_errors("write", survey.place.root):
                     writes = self._fill(change_set, stage, room, limits.rate_bytes_per_s)
                     blocks.require_untouched(stage, writes, survey, self._channel)
+                    if any(change_set.actions[index] != "add" for index in change_set.new):
+                        self._channel.ask("unfinished")
+                        hold_back(change_set, stage, self._unfinished())
                     merging.prepare()
                     writes.compare_finished(survey.signatures)
                     blocks.require_untouched(stage, writes, survey, self._channel)
