@@ -44,7 +44,7 @@ class Scene:
         """The result of a command, which must end with this exit code."""
         done = self.fleet.command(words[0], {}, words)
         assert done.code == code, f"{' '.join(words)} ended with {done.code}: {done.events[-3:]}"
-        return next(event for event in done.events if event["type"] == "result")
+        return next(event for event in done.events if event["type"] in ("result", "error"))
 
     def push(self, version: str, *flags: str, code: int = 0) -> dict[str, Any]:
         """Without flags it waits. Versions with the same tag have the same content."""
@@ -128,8 +128,9 @@ def each_name_has_the_result_of_its_own_hook(scene: Scene) -> None:
     failed = scene.push("web:1", code=8)
     assert [one["why"] for one in failed["missing"]] == ["its hook exited with code 1"] * 2, failed
     assert counts(scene.push("app:1")) == (2, 2)
-    assert counts(scene.push("app:2")) == (2, 2)
+    assert "belongs to web" in scene.push("app:2", code=9)["message"]
     assert counts(scene.push("web:2", code=8)) == (0, 2)
+    assert counts(scene.push("app:2")) == (2, 2)
     scene.failing = set()
     assert counts(scene.push("web:2")) == (2, 2)
 
