@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Collection, Sequence
+from itertools import islice
 
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_address
@@ -52,7 +53,7 @@ from strew.node.pending import (
     Withdrawn,
 )
 from strew.node.resting import FleetWanted, Resting
-from strew.node.sources import SAMPLE, PeerSources
+from strew.node.sources import RECENT_MAX, SAMPLE, PeerSources
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     NOTICE_BYTES_MAX,
@@ -321,6 +322,9 @@ class Discovery:
             self._reports_progress |= not is_complete
             if event.origin:
                 self._note_origin(key)
+            old = next(islice(reversed(self._listed.values()), RECENT_MAX, None), None)
+            if old is not None and not old.origin:
+                old.stop_asking()
         if not is_complete:
             self._refresh_s = min(self._refresh_s or math.inf, now + REFRESH_S)
         self._dialler.opened(key, event.sources, now)

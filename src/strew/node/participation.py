@@ -67,7 +67,7 @@ class Participation:
         """It has not joined all linked peers, because it relies on a plan."""
         self._asks_until_s = now + ORIGIN_ASKS_S
         self.settled: Holding | None = None
-        """The entry in an announce, if this is an old version at its origin. Any change of the
+        """The entry in an announce, if this is an old version that nobody lacks. Any change of the
         swarm must clear it. Loops over thousands of swarms pass over those that have one."""
         self._had = swarm.have.count
         self._had_s = self.opened_s = now
@@ -103,7 +103,7 @@ class Participation:
         self._asks_until_s = now + ORIGIN_ASKS_S
 
     def stop_asking(self) -> None:
-        """Ask trackers for no more peers, if this node is a complete origin."""
+        """Let this count as an old version, for which a complete origin asks for no more peers."""
         self._asks_until_s = 0.0
         self.holding()
 
@@ -203,7 +203,8 @@ class Participation:
             reason=self.reason[:REASON_CHARS_MAX],
             **self.swarm.traffic(),
         )
-        if not self._asks_until_s and self.swarm.have.complete and not self.is_lacked:
+        is_idle = self.swarm.have.complete and (self.origin or not self.swarm.awaited)
+        if not self._asks_until_s and is_idle and not self.is_lacked:
             self.settled = holding
         return holding
 

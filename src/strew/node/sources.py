@@ -104,6 +104,10 @@ REPORTED_AT_ONCE, REPORT_S_PER_ARTIFACT = 16, 0.0001
 """Changes are reported to trackers and the hash table at once, if the node has few artifacts. With
 more there is a pause between two reports, fifty times as long as making one takes."""
 
+RECENT_MAX = 8
+"""All artifacts but the last this many are old: their entry in a report is reused, and they are in
+the hash table only while no tracker answers. Higher: an idle node costs more."""
+
 FIND_EVERY_S = 5.0
 """How often the hash table is asked for one artifact while no peer is connected."""
 
@@ -313,7 +317,9 @@ class PeerSources:
         self._reported_s, self._report_due_s = now, None
         actions = self._to_announcer(HoldingsChanged(announce, is_urgent), now)
         if self._dht is not None:
-            actions += self._keep_provided(newest, now)
+            actions += self._keep_provided(
+                newest[-RECENT_MAX:] if self._is_tracked else newest, now
+            )
         return actions
 
     def spread(
