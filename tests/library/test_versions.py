@@ -61,6 +61,20 @@ def test_one_address_works_everywhere(fleet: Fleet, here: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_an_edit_that_keeps_size_and_time_is_not_taken_for_the_download(far: Path) -> None:
+    path = strew.get("model:1", "in").path / "w.bin"
+    before = path.stat()
+    while path.stat().st_ctime_ns <= path.parent.stat().st_ctime_ns:  # the kernel's clock is coarse
+        with path.open("r+b") as edited:
+            edited.write(b"edit")
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    with strew.open("model:1/w.bin") as file:
+        assert file.read(4) == WEIGHTS[:4]
+    assert (strew.get("model:1", "in").path / "w.bin").read_bytes() == WEIGHTS
+
+
+@pytest.mark.slow
 def test_list_and_remove(fleet: Fleet, here: Path) -> None:
     pushed = [publish(f"strew://{fleet.at}/ckpt:{step}", step) for step in (9, 10)]
     listed = strew.list("ckpt")

@@ -10,7 +10,7 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, artifact_id_of
-from strew.discovery.announce.announcer import AnnounceAnswered, SendAnnounce
+from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, SendAnnounce
 from strew.discovery.announce.protocol import Handout, Peer, spread_of
 from strew.discovery.dht.contact import key_of
 from strew.discovery.dht.krpc import Answer, GetPeers, Krpc
@@ -32,7 +32,7 @@ from strew.node.mesh import SAMPLED, SUCCESSORS
 from strew.node.participation import PLAN_WITHIN_S, PLANNED_NEIGHBOURS
 from strew.node.peers import INDIRECT_FAILURES_MAX
 from strew.node.pending import PEERS_WITHIN_S
-from strew.node.sources import FIND_EVERY_S, SAMPLE, PeerSources
+from strew.node.sources import FIND_EVERY_S, RECENT_MAX, SAMPLE, PeerSources
 from strew.protocol.messages import (
     Action,
     DatagramReceived,
@@ -391,6 +391,24 @@ def test_the_hash_table_is_searched_again_every_few_seconds() -> None:
 def test_a_complete_artifact_is_provided() -> None:
     play = in_hash_table()
     assert provider_queries(play.opens(CHUNKS) + play.wait(2.0)), "to announce it to the nearest"
+
+
+def test_old_versions_are_reported_as_they_were_and_provided_only_without_a_tracker() -> None:
+    play = Play(trackers=("tracker",))
+    play.do(
+        AnnounceAnswered(
+            "tracker", Handout(lease_s=30.0, interval_s=10.0, seen=1, peers={}, publications=())
+        )
+    )
+    for number in range(40):
+        artifact = artifact_id_of(b"%d" % number)
+        play.do(Opened(artifact, [1000], Bitfield(1, 1), origin=False))
+    play.wait(5.0)
+    assert sum(not part.settled for part in play.node.participations.values()) == RECENT_MAX
+    assert len(play.node.snapshot(play.now)["dht"]["provided"]) == RECENT_MAX
+    play.do(AnnounceFailed("tracker", "it is down"))
+    play.wait(120.0)
+    assert len(play.node.snapshot(play.now)["dht"]["provided"]) == 40
 
 
 def test_keys_in_the_snapshot_are_text() -> None:

@@ -145,8 +145,8 @@ class NameRecords:
         """The tag that each pointer means, by its reference."""
         self._flat: dict[tuple[str, ...], Publication | None] = {}
         self._followed: dict[tuple[str, ...], list[Publication]] = {}
-        """What is wanted with the layout `flat` if no pointer applies, and the pointers that count, by
-        patterns."""
+        """What is wanted with the layout `flat` if no pointer applies, and the pointers that count,
+        by patterns."""
 
     @cached_property
     def _tags(self) -> Tags:

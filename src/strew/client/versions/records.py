@@ -120,7 +120,9 @@ def downloaded_file(data: Path | None, manifest: Manifest, entry_index: int) -> 
             path = os.path.join(root, inside) if inside else root
             with suppress(OSError):
                 status = os.lstat(path)
-                if stat.S_ISREG(status.st_mode) and mark.has_file(inside, status):
+                # the ctime shows an edit whose time was set back, but also strew's own hard links
+                is_untouched = status.st_ctime_ns <= mark.changed_ns or status.st_nlink > 1
+                if stat.S_ISREG(status.st_mode) and mark.has_file(inside, status) and is_untouched:
                     return OnDisk(path, signature_of(status))
     return None
 
