@@ -7,6 +7,7 @@ only as an origin. A peer that cannot know of the swarm yet is dialled at once.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 
 from strew.discovery.announce.protocol import Peer
@@ -203,6 +204,8 @@ class Dialler:
             peer.due_s = now + RECHECK_S
             address = (peer.host, peer.port)
             if peer.id in linked:
+                if part is not None and part.swarm.have.complete and peer.id in part.joined:
+                    peer.due_s = math.ceil(peer.due_s)  # one tick for all swarms of an idle origin
                 if part is None or _is_joined(peer, part, len(found)):
                     found.append(peer.id)
                 continue
