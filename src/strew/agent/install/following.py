@@ -2,11 +2,11 @@
 
 What belongs in the folder (strew.agent.install.wanted) depends on the known names only, not on the
 order in which they came or what the process did before a restart. But a place stays with its owner
-(strew.agent.install.owners). `check` compares names and folder
-after each change, for the places that changed, and every few seconds for all: it downloads what is
-missing, also what was deleted, cancels downloads of replaced versions, and reports to the fleet
-why an artifact is not in the folder. A place is looked at again until it has what belongs there and
-that was reported, whatever became of earlier downloads.
+(strew.agent.install.owners). `check` compares names and folder after each change, for the places
+that changed, and every few seconds for all: it downloads what is missing, also what was deleted,
+cancels downloads of replaced versions, and reports to the fleet why an artifact is not in the
+folder. A place is looked at again until it has what belongs there and that was reported, whatever
+became of earlier downloads.
 """
 
 from __future__ import annotations
