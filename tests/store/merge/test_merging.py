@@ -356,6 +356,17 @@ def test_excluded_files_stay_even_with_delete(source: Path, target: Path) -> Non
     assert os.listdir(target.parent) == ["m"]
 
 
+@pytest.mark.guard("lost data")
+def test_a_folder_stays_when_it_has_only_excluded_files(source: Path, target: Path) -> None:
+    selection = Selection.of(None, "*.out")
+    merge(write(source / "logs", {}).parent, target, selection=selection)
+    merge(write(source, {"logs/trial.out": "1"}), target, selection=selection)
+    assert os.listdir(target / "logs") == []
+    shutil.rmtree(source / "logs")
+    merge(source, target)
+    assert picture(target) == picture(source)
+
+
 def test_what_was_left_out_once_is_still_strews(source: Path, target: Path) -> None:
     merge(source, target)
     shutil.rmtree(source / "sub")

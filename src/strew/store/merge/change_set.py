@@ -508,7 +508,8 @@ class ChangeSet:
                 if takes_all:
                     self.fail(path, "delete", "this user may not read it")
         is_selected = match.is_selected or len(self.leaving) > count
-        may_go = takes_all or (is_own and self._deletes == "own")
+        # with patterns, the source may have the folder, with only files that are left out
+        may_go = takes_all or (is_own and self._deletes == "own" and not self.rules.selection)
         if goes and (is_in_the_way or (may_go and is_selected)):
             return True
         if takes_all and match.is_selected and path not in self.failures:

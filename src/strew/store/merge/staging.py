@@ -138,10 +138,12 @@ def complete(stage: Tree, change_set: ChangeSet, room: Room) -> dict[int, Refuse
     def settle(index: int, path: str) -> str:
         entry, (folder_fd, name) = change_set.entry(index), stage.parent_of(path)
         mode, inode = change_set.modes.get(index), 0 if stage.is_tree else stage.inode
-        if found := survey.metadata.set(folder_fd, name, entry, mode, inode):
-            refused[index] = found
+        status = os.lstat(name, dir_fd=folder_fd)
+        if not survey.metadata.is_set(folder_fd, name, entry, status, mode):
+            refused[index] = survey.metadata.set(folder_fd, name, entry, mode, inode)
+            status = os.lstat(name, dir_fd=folder_fd)
         if entry.kind == "file":
-            sign(survey.signatures, index, status := os.lstat(name, dir_fd=folder_fd))
+            sign(survey.signatures, index, status)
             survey.changed_ns = max(survey.changed_ns, status.st_ctime_ns)
         return path
 
