@@ -59,9 +59,10 @@ def test_the_first_activation_of_a_series_is_waited_for(fleet):
 
 @pytest.mark.guard("false success")
 def test_a_rollback_fails_while_a_series_runs_what_it_has_left(fleet):
-    fleet.push("0.9", "--wait")
-    fleet.push("1.0", "--wait")
+    for tag in ("0.8", "0.9", "1.0"):
+        fleet.push(tag, "--wait")
     for _ in range(2):
         back = run(fleet, "rollback app")
         assert (back.code, back.last["active"], back.last["machines"]) == (8, 1, 2)
     assert active(fleet) == ["1.0", "0.9"]
+    assert run(fleet, "rollback app --further").last["reference"] == "app:0.8"

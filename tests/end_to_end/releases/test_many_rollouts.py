@@ -213,8 +213,9 @@ class Production(Members):
         return code
 
     def roll_back(self, version: Version) -> None:
-        """Leave all builds of a tag."""
-        self.released = [other for other in self.released if other.tag != version.tag]
+        """Leave all builds of a tag, and its files."""
+        kept = (other for other in self.released if other.tag != version.tag)
+        self.released = [other for other in kept if other.build != version.build]
         code, result = self.job("rollback", str(version))
         assert (code, result.get("reference")) == (0, str(self.released[-1])), result
         assert not [node for node in self.nodes if not node.runs(self.released[-1])], result
@@ -305,7 +306,8 @@ def files_stay_equal(fleet: Production) -> None:
     version = fleet.stage(build=fleet.released[-1].build)
     assert fleet.activate(version) == 0
     until_none(fleet.unfinished)
-    fleet.roll_back(version)
+    if any(other.build != version.build for other in fleet.released):
+        fleet.roll_back(version)
 
 
 def change_is_reverted(fleet: Production) -> None:

@@ -178,20 +178,20 @@ def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: P
         node = fleet.member("node", "--layout", "releases", by=[one.at, two.at], follow="app:*")
         until(lambda: node.port in two.nodes(), "the tracker to know the node", WITHIN_S)
         fleet.env["STREW_AT"] = f"{one.at},{two.at}"
-        files = [make_file(tmp_path / f"{number}/app", 100_000, seed=number) for number in (1, 2)]
+        files = [make_file(tmp_path / f"{number}/app", 100_000, seed=number) for number in range(3)]
         for number, file in enumerate(files):
             assert fleet.call("push", str(file), f"app:{number}", "--wait").code == 0
 
         with dies(Moment("PUT", "/api/v1/names/app/previous", True), one):
             back = fleet.call("rollback", "app")
-        assert (back.code, back.final["active"], back.final["reference"]) == (0, 1, "app:0")
-        assert same_bytes(files[0], node.into / "app/current/app")
+        assert (back.code, back.final["active"], back.final["reference"]) == (0, 1, "app:1")
+        assert same_bytes(files[1], node.into / "app/current/app")
         one.start()
         until(partial(has_heard, one, node, len(files)), "the tracker to catch up", WITHIN_S)
         with dies(Moment("PUT", "/api/v1/names/app/current", True), one):
-            forward = fleet.call("activate", "app:1")
+            forward = fleet.call("activate", "app:2")
             assert forward.code == 0 and forward.final["complete"], forward.out + forward.err
-        assert same_bytes(files[1], node.into / "app/current/app")
+        assert same_bytes(files[2], node.into / "app/current/app")
         one.start()
         with dies(Moment("DELETE", "/api/v1/names/app/0", True), one):
             assert fleet.call("rm", "app:0").code == 0

@@ -128,11 +128,12 @@ async def run_rollback(
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited, returning=True)
         if not (reached or away):
             away = [machine for machine in back.was_away if machine.id not in back.awaited]
-        failure = back.failure() or demand.failure(back.reference, reached, away)
-        if failure is None:
+        shortfall = demand.failure(back.reference, reached, away)
+        # a repetition cannot reach the machines that stay, so they do not keep the rollback open
+        if not (shortfall or back.progress.failed or back.progress.has_failed):
             await back.pointing.save_result(out, has_succeeded=True)
         out.line(back.summary)
-        return finish(out, back.facts(), away, back.reference, failure)
+        return finish(out, back.facts(), away, back.reference, back.failure() or shortfall)
 
 
 async def _state(process: NodeClient, name: str, out: Listener) -> NameState:
