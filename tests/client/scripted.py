@@ -38,6 +38,7 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
+from tests.content.test_manifest import single
 from tests.support.processes import Done, call
 
 OLD, NEW, OTHER = (ArtifactId("blake3:" + digit * 64) for digit in "123")
@@ -262,7 +263,7 @@ class Tracker(NodeClient):
         return mock.Mock(state="intact")
 
     async def manifest(self, *_: Any) -> bytes:
-        return b""
+        return single(name="app").raw
 
     async def put_manifest(self, *_: Any) -> None:
         pass
