@@ -178,7 +178,7 @@ def test_holders_of_a_ticket_with_the_same_selection_share(
 @pytest.mark.slow
 def test_a_pattern_that_matches_nothing_is_named(model: Published, tmp_path: Path) -> None:
     patterns = ["--include=*.json", "--include=*.{json,yaml}", "--include=*.safetensor"]
-    patterns += ["--exclude=*.bin,*.onnx", "--exclude=model/onnx", "--exclude=*.bin"]
+    patterns += ["--exclude=*.bin,*.onnx", "--exclude=./model/onnx", "--exclude=*.bin"]
     env = model.fleet.env | {"STREW_AT": model.serve.at}
     for words in (("get", "model:1", "-o", str(tmp_path / "few")), ("push", "model", "few:1")):
         done = call(*words, *patterns, "-q", env=env, cwd=model.fleet.folder)
@@ -187,6 +187,6 @@ def test_a_pattern_that_matches_nothing_is_named(model: Published, tmp_path: Pat
             "--include '*.safetensor' matches nothing in 'model'",
             "--exclude '*.bin,*.onnx' matches nothing in 'model' "
             "(a comma does not separate patterns: repeat --exclude)",
-            "--exclude 'model/onnx' matches nothing in 'model' "
+            "--exclude './model/onnx' matches nothing in 'model' "
             "(paths begin inside the folder: write '/onnx')",
         ]
