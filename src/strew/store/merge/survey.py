@@ -245,9 +245,7 @@ class Survey:
             return False
         if (is_intact := self._has_installed_content(path)) is not None:
             return not is_intact
-        # a new hard link also changes the ctime, and that name keeps the content
-        is_linked = status.st_nlink > 1 and self.mark.has_file(path, status)
-        return False if is_untouched or is_linked else None
+        return False if is_untouched else None
 
     @cached_property
     def _has_installed_content(self) -> Callable[[str], bool | None]:
