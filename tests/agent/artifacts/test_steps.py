@@ -135,8 +135,8 @@ async def test_a_download_pauses_while_its_folder_cannot_be_made(node, tmp_path,
     else:
         (tmp_path / "into/1").mkdir(parents=True)
         stored_in(node, tmp_path, tmp_path / "into/1/app", b"old")
-        missing = folder if problem == "its disk" else folder.with_name("1")
-        node.store.disk_problem = lambda path: "no disk is mounted" * (path == missing)
+        missing = str(folder if problem == "its disk" else folder.with_name("1"))
+        node.store._catalogue.disk_problem = lambda path: "no disk is mounted" * (path == missing)
     wish = want(node, manifest, Followed(folder, named(manifest), is_release=True))
     await until(lambda: wish.transfer.state in (LifeState.PAUSED, LifeState.FILLING))
     assert isinstance(wish.transfer.error, DiskError) and not folder.is_dir()

@@ -27,9 +27,16 @@ def names_at(origin: Process) -> list[Publication]:
     return [record for record in origin.names.index().records() if not is_withdrawn(record)]
 
 
-def flat(origin: Process) -> dict[str, bytes]:
-    """What a folder with one version of each file must contain: the last one published."""
+def released(origin: Process) -> list[Publication]:
+    """The names up to the active one. Later ones are staged."""
     names = names_at(origin)
+    active = [number for number, record in enumerate(names) if is_active_name(record.reference)]
+    return names[: active[0] + 1] if active else names
+
+
+def flat(origin: Process) -> dict[str, bytes]:
+    """What a folder with one version of each file must contain: the last one released."""
+    names = released(origin)
     last = [record for record in names if is_previous(record.reference)]
     last += [record for record in names if not is_previous(record.reference)]
     return {record.name: contents[record.artifact] for record in last}
@@ -47,7 +54,7 @@ def in_folder(into: Path, origin: Process) -> dict[str, bytes]:
     names, found = origin.names.index(), {}
     for path in matching(into, "[!.]*"):
         artifact = next((a for a, data in contents.items() if data == content(path).strip()), "")
-        if names.of_file(path.name) or names.was_withdrawn(artifact):
+        if path.name in flat(origin) or names.was_withdrawn(artifact):
             found[path.name] = content(path).strip()
     return found
 
