@@ -122,7 +122,7 @@ def test_patterns_leave_out_what_rsync_leaves_out(tmp_path: Path, seed: int) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.guard("an excluded file is not sent")
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("seed", range(2))
 def test_a_scan_leaves_out_what_rsync_does_with_or_without_a_slash(
     tmp_path: Path, seed: int

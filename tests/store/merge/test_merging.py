@@ -73,7 +73,7 @@ def chmod(top: Path, given: dict[str, int]) -> None:
         after_a_tick(top / path)
 
 
-@pytest.mark.guard("leak")
+@pytest.mark.guard("security hole")
 def test_only_an_archive_opens_a_private_folder_and_says_so(source: Path, target: Path) -> None:
     source.chmod(0o755)
     write(target, {"secret": "mine"}).chmod(0o700)
@@ -81,7 +81,7 @@ def test_only_an_archive_opens_a_private_folder_and_says_so(source: Path, target
     assert "was opened to other users" in merge(source, target, **ARCHIVE).notes
 
 
-@pytest.mark.guard("leak")
+@pytest.mark.guard("security hole")
 @pytest.mark.parametrize("deletes", ["own", "all"])
 def test_a_mode_is_set_only_if_that_of_the_source_has_changed(source, target, deletes) -> None:
     paths = (".", "sub", "a", "sub/b", "c")
@@ -100,7 +100,7 @@ def test_a_mode_is_set_only_if_that_of_the_source_has_changed(source, target, de
         assert modes(target, *paths) == [0o700, 0o700, 0o700, 0o640, 0o644]
 
 
-@pytest.mark.guard("leak")
+@pytest.mark.guard("security hole")
 def test_a_single_file_keeps_its_stricter_mode(source: Path, target: Path) -> None:
     chmod(source, {"a": 0o644})
     merge(source / "a", target)

@@ -30,7 +30,7 @@ def modes_of(top: Path, paths: dict[str, int]) -> dict[str, int]:
     return {path: (top / path).stat().st_mode & 0o777 for path in paths}
 
 
-@pytest.mark.guard("leak")
+@pytest.mark.guard("security hole")
 def test_stricter_modes_outlast_updates_and_repairs(store, publisher, into, tmp_path) -> None:
     source = write(tmp_path / "app", dict.fromkeys(("same", "sub/changed", "opened", "wide"), "1"))
     chmod(source, {".": 0o755, "sub": 0o755, "same": 0o644, "sub/changed": 0o644})
@@ -50,7 +50,7 @@ def test_stricter_modes_outlast_updates_and_repairs(store, publisher, into, tmp_
     assert modes_of(app, wanted) == wanted and texts(app) == texts(source)
 
 
-@pytest.mark.guard("leak")
+@pytest.mark.guard("security hole")
 def test_a_single_file_keeps_its_stricter_mode(store, publisher, into, tmp_path) -> None:
     chmod(write(tmp_path, {"app": "1"}), {"app": 0o644})
     fetch(store, publisher, publisher.ingest(tmp_path / "app"), into / "app").chmod(0o600)
