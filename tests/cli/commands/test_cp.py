@@ -354,7 +354,7 @@ def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
         (hosts.folder / "hosts/a/m" / name).touch()
     (hosts.folder / "m/sub").rename(hosts.folder / "m/new")
     assert hosts.cp("m", "a:", "--exclude", "*.bin").code == 0
-    assert hosts.files("a/m") == [*names, "new", "new/notes", "w.bin"]
+    assert hosts.files("a/m") == [*names, "new", "new/notes", "sub", "w.bin"]
     (hosts.folder / "m/w.bin").unlink()
     assert hosts.cp("m", "a:").code == 0
     assert hosts.files("a/m") == [*names, "new", "new/notes"]

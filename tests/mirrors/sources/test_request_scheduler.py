@@ -41,7 +41,7 @@ class Server:
         """The seconds that a folder with files of these sizes takes."""
         files = []
         for number, size in enumerate(sizes):
-            known = Description.from_answer(size, {hdrs.ETAG: '"1"'})
+            known = Description.from_answer(size, {hdrs.ETAG: f'"{"1" * 32}"'})
             source = Source(File(self, known), int, known=known)
             files.append(RemoteFile(f"{number:05}", Expected(size), source))
         began_s, used_bytes = time.monotonic(), 0

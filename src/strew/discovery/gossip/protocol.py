@@ -53,7 +53,7 @@ FOLLOWS_MAX = 8
 FOLLOWS_CHARS_MAX = 128
 """Maximum length of all patterns together. Members are most of the traffic."""
 
-FOLLOWS_MANY = "***"
+FOLLOWS_MANY = "**"
 """Stands for patterns that do not fit. It matches every name, so that the member is offered all
 that it may follow. A process that reports on the member has to ask it for its patterns."""
 

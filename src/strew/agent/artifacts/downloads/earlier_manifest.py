@@ -22,7 +22,7 @@ async def earlier_manifest(
     if transfer.followed is None:
         return None
     publication = transfer.followed.publication
-    versions = names.of_name(publication.reference.partition(":")[0])
+    versions = names.current_tags(publication.reference.partition(":")[0])
     artifacts = [each.artifact for each in sorted(versions, key=lambda each: -each.version)]
     return await in_thread(_first_stored, store, artifacts, publication.name)
 
