@@ -65,7 +65,7 @@ GOOD = {"node": "0" * 32, "port": 7301}
         {"follows": [""]},
         {"follows": ["app:*\n"]},
         {"follows": ["$(id):1"]},
-        {"follows": ["a:*"] * 65},
+        {"follows": ["a:*"] * 67},
         {"wants": ["blake3:" + "0" * 63]},
         {"wants": ["sha256:" + "0" * 64]},
         {"wants": ["blake3:" + "0" * 64] * 65},
