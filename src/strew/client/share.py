@@ -28,6 +28,7 @@ from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination
+from strew.client.push.empty_source import has_content
 from strew.client.push.last_push import LastPush, last_push, subject_of_share
 from strew.client.push.local_input import (
     ingested,
@@ -187,7 +188,20 @@ async def _serving_address(
             deliver = partial(
                 deliver_address, address, push, None, Deadline(within_s=within_s), out
             )
-            yield process, await _publish(deliver, process, vault, out), None
+            artifact = await _publish(deliver, process, vault, out)
+            if push.size_bytes is None and not has_content(
+                await in_thread(store.manifest, artifact)
+            ):
+                raise _empty("the source at that address")
+            yield process, artifact, None
+
+
+def _empty(source: str) -> IntegrityError:
+    return IntegrityError(
+        f"{source} is empty",
+        hint="nothing was sent; check the program that writes it, or give --size 0 if it is meant "
+        "to be empty",
+    )
 
 
 async def _local_path(request: Share, own: Settings, folder: Path, out: Listener) -> Path:
@@ -198,11 +212,7 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         path = folder / "input" / str(request.input_name)
         await spool_input(source, path, request.push, own)
         if request.push.size_bytes is None and not path.stat().st_size:
-            raise IntegrityError(
-                "standard input is empty",
-                hint="nothing was sent; check the program that writes it, or give --size 0 if it "
-                "is meant to be empty",
-            )
+            raise _empty("standard input")
         return path
     if is_path(source):
         return expanded(source)

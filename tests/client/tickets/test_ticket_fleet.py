@@ -27,6 +27,7 @@ from tests.agent.artifacts.test_holds import manifest_of
 from tests.client.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
+from tests.mirrors.web_server import Source
 
 OF_ANOTHER_FLEET = {
     "join": (Address("tracker", 7301),),
@@ -107,6 +108,18 @@ async def test_an_address_that_refuses_is_passed_over():
 def test_what_cannot_be_shared(source, name, message):
     with open(os.devnull, "rb") as stream, pytest.raises(UsageError, match=message):
         Share(push=Push(source=stream if source is None else source), input_name=name)
+
+
+@pytest.mark.guard("false success")
+async def test_an_empty_address_is_shared_only_on_purpose():
+    with Source({"/w.bin": b""}) as server:
+        request = Share(push=Push(source=server.url("/w.bin")), listen=Address(LOCAL, 0))
+        with pytest.raises(IntegrityError, match="address is empty"):
+            async with shared(request, load().settings, Heard()):
+                pass
+        request = Share(push=Push(source=server.url("/w.bin"), size_bytes=0), listen=request.listen)
+        async with shared(request, load().settings, Heard()) as source:
+            assert source.manifest.size_bytes == 0
 
 
 async def test_a_sharer_is_the_origin_until_its_file_is_found_changed():

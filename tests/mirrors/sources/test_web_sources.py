@@ -370,7 +370,10 @@ def test_a_login_form_does_not_replace_a_version(server: Source, tmp_path: Path)
 
 
 @pytest.mark.guard("false success")
-@pytest.mark.parametrize(("path", "media_type"), [("/file", ""), ("/download/?id=3", "text/html")])
+@pytest.mark.parametrize(
+    ("path", "media_type"),
+    [("/file", ""), ("/file", "application/octet-stream"), ("/download/?id=3", "text/html")],
+)
 async def test_the_first_bytes_tell_a_form_from_a_file(
     server: Source, urls: Urls, path: str, media_type: str
 ) -> None:

@@ -43,6 +43,7 @@ LAST_RANGE_S = 300.0
 begun must end within this time, less the difference between the clocks."""
 
 _HTML = re.compile(r"text/html|application/xhtml\+xml", re.IGNORECASE)
+_UNTYPED = re.compile(r"$|(application|binary)/octet-stream", re.IGNORECASE)
 _PATH_OF_PAGE = re.compile(r"\.[sx]?html?$", re.IGNORECASE)
 _START_OF_PAGE = re.compile(
     rb"(\xef\xbb\xbf)?(?>\s|<!--.*?-->|<\?xml.*?>)*+<(!doctype html|html|head|body|form)[\s>]",
@@ -170,7 +171,7 @@ async def _refuse_page(
 async def _is_page(source: Source, found: Description, *, is_suspect: bool) -> bool:
     """Whether a content is HTML. Some servers name no type, and some call everything HTML. So a
     text needs markup too, unless it `is_suspect` because a redirect or a login has led to it."""
-    if not (media_type := found.headers.get(hdrs.CONTENT_TYPE)):
+    if _UNTYPED.match(media_type := found.headers.get(hdrs.CONTENT_TYPE, "")):
         return bool(_START_OF_PAGE.match(await source.beginning(_SNIFFED_BYTES)))
     if not _HTML.match(media_type):
         return False
