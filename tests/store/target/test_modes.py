@@ -58,6 +58,20 @@ def test_a_single_file_keeps_its_stricter_mode(store, publisher, into, tmp_path)
     assert modes_of(into, {"app": 0}) == {"app": 0o600} and os.listdir(into) == ["app"]
 
 
+def test_a_file_does_not_become_executable_again(store, publisher, into, tmp_path) -> None:
+    mine = {"same": 0o444, "changed": 0o644}
+    source = write(tmp_path / "app", dict.fromkeys((*mine, "other"), "1"))
+    chmod(source, dict.fromkeys((*mine, "other"), 0o755))
+    chmod(app := fetch(store, publisher, publisher.ingest(source), into / "app"), mine)
+    manifest = publisher.ingest(write(source, {"changed": "22"}))
+    fetch(store, publisher, manifest, app)
+    assert modes_of(app, mine) == mine and not store.discrepancies(manifest.id)
+    (app / "other").unlink()
+    fetch(store, publisher, manifest, app)
+    executable = [path.name for path in app.iterdir() if path.stat().st_mode & 0o111]
+    assert executable == ["other"]
+
+
 @pytest.mark.guard("lost data")
 def test_shared_files_are_read_only_after_an_edit(store, publisher, into, tmp_path, monkeypatch):
     hashed, check = [], ReadableCopy.check

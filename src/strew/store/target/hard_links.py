@@ -215,7 +215,7 @@ class FileLinker(Linker):
     def _fits(self, entry: Entry, status: os.stat_result, *, may_be_stricter: bool = False) -> bool:
         mode, published = stat.S_IMODE(status.st_mode), entry.mode & MODE_MASK
         return (
-            (mode == published or (may_be_stricter and is_stricter(mode, published)))
+            (mode == published or (may_be_stricter and is_stricter(mode, published, "file")))
             and status.st_uid == self._user
             and status.st_size == entry.size_bytes
             and entry.owner is None

@@ -61,7 +61,10 @@ _ENTRIES_LOOKED_AT = 4096
 _KIND_ON_DISK = {"file": "file", "hard": "file", "dir": "dir", "link": "other"}
 """What `kind_in` says of an entry in its place."""
 
-_OWNER_FILE, _OWNER_READS = 0o600, 0o500
+_OWNER_FILE, _EXECUTE = 0o600, 0o111
+
+_OWNER_READS = {"file": 0o400, "dir": 0o500}
+"""The permissions that strew needs to read an entry."""
 
 _FORMATS = {"file": stat.S_IFREG, "dir": stat.S_IFDIR}
 
@@ -177,9 +180,8 @@ def keep_stricter_modes(
         found = os.lstat(old_name, dir_fd=old_fd).st_mode
         if stat.S_IFMT(found) != _FORMATS.get(entry.kind):
             return False
-        if not (
-            taken := entry.mode & MODE_MASK & ~mode_for(path, entry.mode, found) & ~_OWNER_READS
-        ):
+        kept = mode_for(path, entry.mode, found) | _OWNER_READS[entry.kind]
+        if not (taken := entry.mode & MODE_MASK & ~kept):
             return False
         with placement.folder_of(path) if path else folder_of(placement.root) as (fd, name):
             return give_mode(fd, name, stat.S_IMODE(os.lstat(name, dir_fd=fd).st_mode) & ~taken)
@@ -201,9 +203,9 @@ def keep_stricter_modes(
         return keep(above_fd, name, "", manifest.root) or is_changed
 
 
-def is_stricter(mode: int, published: int) -> bool:
-    """Whether a mode only lacks permissions that strew and the owner's programs can do without."""
-    return not mode & ~published and not published & ~mode & _OWNER_READS
+def is_stricter(mode: int, published: int, kind: str) -> bool:
+    """Whether the mode of a file or folder only lacks permissions that strew can do without."""
+    return not mode & ~published and not published & ~mode & _OWNER_READS[kind]
 
 
 def _mode(folder_fd: int, name: str, entry: Entry, keeps_stricter: bool) -> int:
@@ -211,7 +213,8 @@ def _mode(folder_fd: int, name: str, entry: Entry, keeps_stricter: bool) -> int:
     if keeps_stricter:
         with contextlib.suppress(FileNotFoundError):
             found = os.lstat(name, dir_fd=folder_fd).st_mode
-            return no_wider(entry.mode, found, is_folder=entry.kind == "dir")
+            mode = no_wider(entry.mode, found, is_folder=entry.kind == "dir")
+            return mode if entry.kind == "dir" else mode & (found | ~_EXECUTE)
     return entry.mode
 
 
@@ -387,7 +390,7 @@ def _difference(placement: Files, entry: Entry, *, has_modes: bool, is_exact: bo
 def _has_mode(mode: int, entry: Entry, is_exact: bool) -> bool:
     is_published = mode in (entry.mode, entry.mode & MODE_MASK)
     return is_published or (
-        not is_exact and is_stricter(mode | entry.mode & ~MODE_MASK, entry.mode)
+        not is_exact and is_stricter(mode | entry.mode & ~MODE_MASK, entry.mode, entry.kind)
     )
 
 
