@@ -36,8 +36,12 @@ class Excerpt:
                 self._add(whole.file_offset(data_index), entry.data_bytes)
         if not self._entries:
             raise selection.nothing_in(whole.name)
-        paths = ((entry.path, entry.kind == "dir") for entry in whole.entries)
-        self.warnings = Unmatched(selection).see(paths).warnings(whole.name)
+
+        def show_paths(unmatched: Unmatched) -> Unmatched:
+            return unmatched.see((entry.path, entry.kind == "dir") for entry in whole.entries)
+
+        selection.refuse_own_folder(show_paths)
+        self.warnings = show_paths(Unmatched(selection)).warnings(whole.name)
 
     @property
     def is_whole(self) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import chain
 from typing import NamedTuple, Union
 
 from strew.content.path_patterns import Pattern, alternatives, parse_pattern, portable
@@ -145,6 +146,22 @@ class Selection:
             return match_of(folder).below(name, is_folder=is_folder).is_selected
 
         return is_selected
+
+    def refuse_own_folder(self, show_paths: Callable[[Unmatched], object]) -> None:
+        """Raises UsageError if an exclusion matches the folder itself, and none of the paths in it
+        that `show_paths` compares. rsync would leave out the whole folder."""
+        for text in chain.from_iterable(map(alternatives, self.exclude if self.folder else ())):
+            first, *others = parse_pattern(text, excludes=True).steps
+            if others or text.startswith("./") or not first.matches(self.folder):
+                continue
+            show_paths(unmatched := Unmatched(Selection((), (text,))))
+            if unmatched:
+                inside = "./" + "**/" * first.is_at_any_depth + text.lstrip("/")
+                raise UsageError(
+                    f"--exclude {quoted(text)} matches the folder {quoted(self.folder)} itself, "
+                    "and nothing in it",
+                    hint=f"leave the pattern out, or write {quoted(inside)} for paths inside it",
+                )
 
     def nothing_in(self, name: str) -> NotFoundError:
         """The error for a file or folder of which nothing is selected."""

@@ -84,6 +84,16 @@ def test_links_out_of_the_folder(tmp_path: Path, target: str) -> None:
         scan(tmp_path / "t", None)
 
 
+def test_a_chain_of_links_out_of_the_folder(tmp_path: Path) -> None:
+    (top := tmp_path / "t").joinpath("d").mkdir(parents=True)
+    links = {"d/up": "..", "inside": "d/up/d/../x", "loop": "loop/../x", "chain": "d/up/../x"}
+    for path, target in links.items():
+        (top / path).symlink_to(target)
+    with pytest.raises(UsageError, match=r"links out of the folder.*: 'chain' "):
+        scan(top, None)
+    assert scan(top, None, KeptAttributes().archived()).outside_links == ["chain"]
+
+
 def test_what_is_no_file_is_named(tmp_path: Path) -> None:
     (tmp_path / "t").mkdir()
     os.mkfifo(tmp_path / "t/pipe")

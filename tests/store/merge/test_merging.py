@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from strew.content.excerpt import Excerpt
 from strew.content.selection import Selection
 from strew.errors import DiskError, UsageError
 from strew.packing.bases import key_of
@@ -18,6 +19,7 @@ from strew.store.disk import DiskStore
 from strew.store.merge import merging
 from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
+from strew.store.system.signatures import signature_of
 from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact, mark_at
 from tests.store.merges import after_a_tick, edit_unnoticed, merge, picture, texts, write
 
@@ -98,6 +100,41 @@ def test_a_mode_is_set_only_if_that_of_the_source_has_changed(source, target, de
     for _ in range(2):
         merge(source, target, deletes=deletes)
         assert modes(target, *paths) == [0o700, 0o700, 0o700, 0o640, 0o644]
+
+
+@pytest.mark.parametrize("has_manifest", [False, True])
+def test_modes_stay_at_a_target_whose_mark_has_none(source, target, has_manifest) -> None:
+    paths = ("a", "sub/b", "c", "d")
+    chmod(write(source, {"c": "3", "d": "4"}), dict.fromkeys(paths, 0o644))
+    manifest = merge(source, target).manifest
+    mark = Mark()
+    mark.header = b"strew\x01"
+    mark.record = MarkedArtifact.of(manifest.id, "", manifest.raw * has_manifest)
+    mark.add_root("m")
+    for path in paths:
+        mark.add_file(path, signature_of((target / path).stat()))
+    TargetPaths.of(target, is_tree=True).write_mark(mark)
+    chmod(target, {"a": 0o755, "sub/b": 0o664, "c": 0o664})
+    chmod(write(source, {"c": "new"}), {"d": 0o600})
+    for _ in range(2):
+        merge(source, target)
+        assert modes(target, "a", "sub/b") == [0o755, 0o664]
+        assert modes(target, "c", "d") == ([0o664, 0o600] if has_manifest else [0o644, 0o644])
+
+
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("pattern", ["m", "/m/", "m*", "m/***", "{m,a}"])
+def test_an_exclusion_of_the_source_itself_changes_nothing(source, target, pattern) -> None:
+    selection = Selection.of(None, pattern)
+    whole = merge(source, target).manifest
+    write(target, {"own": "mine"})
+    with pytest.raises(UsageError, match="the folder 'm' itself"):
+        merge(source, target, deletes="all", selection=selection)
+    with pytest.raises(UsageError, match="the folder 'm' itself"):
+        Excerpt(whole, selection)
+    merge(source, target, deletes="none", selection=Selection.of(None, "./**/m"))
+    merge(write(source, {"m/x": "3"}), target, selection=selection)
+    assert texts(target) == {"a": "1", "sub/b": "2", "own": "mine"}
 
 
 @pytest.mark.guard("security hole")

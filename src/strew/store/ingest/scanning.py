@@ -11,7 +11,7 @@ import stat
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from itertools import chain, filterfalse, groupby, islice, repeat
 from operator import attrgetter
 from pathlib import Path
@@ -62,6 +62,9 @@ CHANGED, REMOVED, UNREADABLE, SPECIAL = "changed", "was removed", "unreadable", 
 
 RESERVED = "reserved"
 """A further reason: it has a name that strew gives to its own hidden files."""
+
+_LINKS_MAX = 40
+"""Linux follows no more links in one path."""
 
 _TIME_NS_MIN, _TIME_NS_MAX = -(1 << 63), (1 << 63) - 1
 
@@ -296,6 +299,8 @@ def scan(
             is_selected = kept.selection.in_folder("").matcher()(name, False)
             looking.devices[status.st_dev] = real
         looking.refuse()
+        if source.is_tree:
+            kept.selection.refuse_own_folder(partial(_compare_patterns, Path(real), kept))
         source.devices, source.outside_links = looking.devices, looking.outside_links
         if kept.selection and not is_selected:
             raise kept.selection.nothing_in(name)
@@ -484,9 +489,9 @@ class _Looking:
                     if error.errno not in NOT_THERE:
                         raise
                     return self._refuse(_LEADS_NOWHERE, path)
-            elif paths.leads_out(path, target := os.readlink(real)) and not kept.archive:
+            elif _leads_out(self.root, path, target := os.readlink(real)) and not kept.archive:
                 return self._refuse(_LEADS_OUT, path)
-            elif kept.archive and (target.startswith("/") or paths.leads_out(path, target)):
+            elif kept.archive and (target.startswith("/") or _leads_out(self.root, path, target)):
                 self.outside_links.append(path)
         key = (status.st_dev, status.st_ino)
         if key in above:
@@ -520,6 +525,32 @@ class _Looking:
         self.refused.setdefault(rule, []).append(path)
         if self._has_stopped:
             self.refuse()
+
+
+def _leads_out(root: str, path: str, target: str) -> bool:
+    """Whether a relative link leads out of the folder, also by way of other relative links."""
+    if paths.leads_out(path, target):
+        return True
+    steps = target.split("/")
+    if target.startswith("/") or ".." not in steps[steps.count("..") :]:
+        return False  # it goes up only from its own folder, and a link on its way is judged too
+    place, left, followed = path.split("/")[:-1], steps[::-1], 0
+    while left and followed < _LINKS_MAX:
+        if (step := left.pop()) == "..":
+            if not place:
+                return True
+            place.pop()
+        elif step not in ("", "."):
+            try:
+                target = os.readlink("/".join((root, *place, step)))
+            except OSError:
+                place.append(step)
+                continue
+            if target.startswith("/"):
+                return False
+            left += reversed(target.split("/"))
+            followed += 1
+    return False
 
 
 def _some_of(found: list[str]) -> str:
@@ -576,13 +607,23 @@ def _users_in(folder: str, kept: KeptAttributes) -> bool:
 def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
     """A warning for each pattern that matches nothing in a file or folder that `scan` has accepted.
     Folders that are left out are not entered."""
-    selection = kept.selection.in_folder(name)
-    unmatched, has_seen_all = Unmatched(selection), True
+    kept = replace(kept, selection=kept.selection.in_folder(name))
+    unmatched = Unmatched(kept.selection)
     try:
-        folders = [("", selection.top())] if path.is_dir() else []
-        unmatched.see([] if folders else [(name, False)])
-        while folders and unmatched:
-            (folder, match), files = folders.pop(), []
+        if not path.is_dir():
+            return unmatched.see([(name, False)]).warnings(name)
+        return unmatched.warnings(name, has_seen_all=_compare_patterns(path, kept, unmatched))
+    except OSError:
+        return ()  # it has changed since
+
+
+def _compare_patterns(path: Path, kept: KeptAttributes, unmatched: Unmatched) -> bool:
+    """Show the paths in a folder to `unmatched`. Returns False if a folder was not entered, because
+    it is left out or cannot be read. Raises OSError if the disk fails."""
+    folders, has_seen_all = [("", kept.selection.top())], True
+    while folders and unmatched:
+        (folder, match), files = folders.pop(), []
+        try:
             with os.scandir(path / folder) as found:
                 for entry in found:
                     if not _is_folder(entry, follows_links=kept.follows_links):
@@ -593,10 +634,12 @@ def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, 
                         folders.append((below, inner))
                     else:
                         has_seen_all = False
-            unmatched.see_files(folder, files)
-    except OSError:
-        return ()  # it has changed since
-    return unmatched.warnings(name, has_seen_all=has_seen_all)
+        except OSError as error:
+            if error.errno not in (*NOT_THERE, errno.EACCES):
+                raise
+            has_seen_all = False
+        unmatched.see_files(folder, files)
+    return has_seen_all
 
 
 def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:

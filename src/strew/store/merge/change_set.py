@@ -312,7 +312,7 @@ class ChangeSet:
         if not survey.is_tree:
             return
         if self.sets_root:
-            self._decide_mode(ROOT_INDEX, "", os.fstat(survey.files.folder("")))
+            self._decide_mode(ROOT_INDEX, "", os.fstat(survey.files.folder("")), SAME)
         by_folder: dict[str, list[str]] = {}
         for path in (*(entries[i].path for i in self.new), *(each.path for each in self.leaving)):
             by_folder.setdefault(path.rpartition("/")[0], []).append(path)
@@ -359,9 +359,9 @@ class ChangeSet:
         link = survey.files.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
         path, is_same_kind = survey.path_in_mark(entry), _is_kind(status, entry)
         self.is_own[index] = is_own = survey.seems_own(path, status, link)
-        if is_same_kind and entry.kind in ("file", "dir"):
-            self._decide_mode(index, path, status)
         content = self._content_of(index, entry, status, link)
+        if is_same_kind and entry.kind in ("file", "dir"):
+            self._decide_mode(index, path, status, content)
         if content == SAME and entry.kind == "hard":
             first = self._version.find(entry.target)
             if not self.is_new(first) and is_signed(survey.signatures, first, status):
@@ -423,19 +423,33 @@ class ChangeSet:
         if is_earlier and self.survey.is_edited(path, status) is False:
             self._superseded.add(path)
 
-    def _decide_mode(self, index: int, path: str, status: os.stat_result) -> None:
+    def _decide_mode(self, index: int, path: str, status: os.stat_result, content: int) -> None:
         """Let the permissions of the user stay, or note that they do not."""
         published, found = self.entry(index).mode, status.st_mode
         if not (published ^ found) & 0o777:
             return
-        mode, mark = self._mark.mode_for(path, published, found), self._mark
-        if not mark.has_modes and status.st_ctime_ns <= mark.changed_ns:
-            is_known = mark.knows_folder(path) or mark.knows_file(path, status)
-            mode = published if is_known else mode  # it has the mode that strew gave it
+        if not (mark := self._mark).has_modes:
+            mark = Mark()
+            if (earlier := self._earlier_mode(index, path, status, content)) is not None:
+                mark.add_mode(path, earlier)
+        mode = mark.mode_for(path, published, found)
         if not self.rules.imposes_modes:
             self.modes[index] = mode
         elif stat.S_ISDIR(found) and published & ~mode & 0o077 and status.st_uid == os.geteuid():
             self.opened += [self._shown(path)] * keeps_modes(self.survey.place.root)
+
+    def _earlier_mode(
+        self, index: int, path: str, status: os.stat_result, content: int
+    ) -> int | None:
+        """The mode that strew gave to an entry, if the mark has no permissions. Where nothing tells
+        it, an unchanged entry is taken to have been published with the mode that it has now."""
+        mark, entry = self._mark, self.entry(index)
+        if (mode := self.survey.installed_mode(path, entry.kind)) is not None:
+            return mode
+        is_untouched = status.st_ctime_ns <= mark.changed_ns
+        if is_untouched and (mark.knows_folder(path) or mark.knows_file(path, status)):
+            return status.st_mode
+        return entry.mode if content == SAME else None
 
     def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> int:
         survey = self.survey

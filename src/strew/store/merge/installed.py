@@ -3,6 +3,7 @@ from a chmod or a new hard link, which also change the ctime."""
 
 import contextlib
 
+from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError
 from strew.store.chunks.comparing import compare
@@ -45,6 +46,15 @@ class InstalledContent:
         if False in found:
             return False
         return None if None in found or entry.data_bytes < entry.size_bytes else True
+
+    def entry(self, path: str) -> Entry | None:
+        """What was installed at a path; None if that is not known."""
+        if (manifest := self._manifest) is None or manifest.is_tree != self._files.is_tree:
+            return None
+        try:
+            return manifest.entries[manifest.find(path)] if path else manifest.root
+        except KeyError:
+            return None
 
     def _fits_mark(self, manifest: Manifest, chunk: int) -> bool:
         """Whether all files of a chunk fit the mark. If one does not, a wrong digest of the chunk

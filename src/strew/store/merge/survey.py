@@ -27,6 +27,7 @@ from strew.store.system.signatures import SIGNATURE_WORDS, WORD, interleaved
 if TYPE_CHECKING:
     from strew.content.listing import Entry
     from strew.content.manifest import Manifest
+    from strew.store.merge.installed import InstalledContent
     from strew.store.target.mark import Mark
 
 DIFFERS, UNDECIDED, SAME = range(3)
@@ -243,17 +244,22 @@ class Survey:
             return False
         if (is_untouched := self.is_untouched(path, status)) and self.mark.changed_ns:
             return False
-        if (is_intact := self._has_installed_content(path)) is not None:
+        if self._installed and (is_intact := self._installed.has(path)) is not None:
             return not is_intact
         return False if is_untouched else None
 
+    def installed_mode(self, path: str, kind: str) -> int | None:
+        """The mode with which a file or folder was installed, if a manifest tells it."""
+        entry = self._installed.entry(path) if self._installed else None
+        return entry.mode if entry is not None and entry.kind == kind else None
+
     @cached_property
-    def _has_installed_content(self) -> Callable[[str], bool | None]:
+    def _installed(self) -> InstalledContent | None:
         try:
             from strew.store.merge.installed import InstalledContent
         except ImportError:  # a host without strew cannot read a manifest
-            return lambda path: None
-        return InstalledContent(self.files, self.mark, self.installed).has
+            return None
+        return InstalledContent(self.files, self.mark, self.installed)
 
     def is_of_other_target(self, path: str, status: os.stat_result) -> bool:
         """Whether strew put a file there for a target inside or above this one, and nobody has
