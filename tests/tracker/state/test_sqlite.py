@@ -8,7 +8,8 @@ import pytest
 
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutNode, PutPublication
-from strew.errors import ConfigurationError, DiskError
+from strew.errors import ConfigurationError, DiskError, NoRoomError
+from strew.store.system import reserve
 from strew.tracker.state import sqlite as sqlite_module
 from strew.tracker.state.sqlite import APPLICATION_ID, SqliteState
 from tests.discovery.announce.makers import artifact_id, facts, holding, publication, record
@@ -38,6 +39,34 @@ def test_the_catalogue_survives_and_the_leases_do_not(path: Path) -> None:
     assert state.publications() == [publication("app", 8)]
     assert state.last_version() == 8
     assert state.node_count() == 0
+    state.close()
+
+
+@pytest.mark.parametrize("change", ["removal", "rollback"])
+def test_a_full_disk_takes_a_removal_or_a_rollback_but_no_new_version(
+    path: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    filled(path)
+    state, spare = SqliteState(path), path.with_name(reserve.FILE)
+    spare.touch()
+    write = state._write
+
+    def write_if_freed(statements: list[tuple[str, tuple[object, ...]]]) -> None:
+        if spare.exists():
+            raise NoRoomError("the disk is full", need_bytes=1, folder=str(path.parent))
+        write(statements)
+
+    monkeypatch.setattr(state, "_write", write_if_freed)
+    monkeypatch.setattr(reserve, "free_bytes_at", lambda folder: 0)
+    version = publication("app", 9)
+    with pytest.raises(NoRoomError):
+        state.apply([PutPublication(version)])
+    if change == "removal":
+        changed = withdrawal_of(publication("app", 8), 9, 9.0)
+    else:
+        changed = msgspec.structs.replace(version, reference="app:current")
+    state.apply([PutPublication(changed)])
+    assert state.last_version() == changed.version and not spare.exists()
     state.close()
 
 

@@ -4,7 +4,8 @@ is full.
 SQLite cannot even read without some space for its own files. So a running process keeps a file of
 RESERVE_BYTES, which the next start deletes if other programs have filled the disk. The process then
 answers, shares what it has, and says what is missing. A tracker also deletes the file to record a
-removal, which is how its owner makes room, and to revoke a token.
+removal, which is how its owner makes room, to record a rollback or an activation, and to revoke a
+token.
 """
 
 import contextlib

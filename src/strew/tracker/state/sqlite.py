@@ -17,6 +17,7 @@ from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import ConfigurationError, DiskError, NoRoomError
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.releases import is_pointer
 from strew.store.system import reserve
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
@@ -149,7 +150,7 @@ class SqliteState(MemoryState):
         try:
             self._write(statements)
         except NoRoomError:
-            if not all(is_withdrawn(publication) for _, publication in positioned):
+            if not all(is_withdrawn(p) or is_pointer(p.reference) for _, p in positioned):
                 raise
             with contextlib.suppress(OSError):  # the second attempt reports the full disk
                 reserve.use(self._path.parent)
