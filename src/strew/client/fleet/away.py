@@ -79,12 +79,21 @@ def finish(
 ) -> int:
     """End a command that waited for machines: give its result, say why it fails if it does, and
     name the machines that are away. Returns the exit code."""
-    out.result(**facts, away=away_facts(away))
+    give_result(out, {**facts, "away": away_facts(away)}, failure)
     if failure is not None:
         out.failure(failure)
     if away and (failure is None or away_text(away, reference) not in failure.message):
         out.warn(away_text(away, reference))
     return 0 if failure is None else failure.exit_code
+
+
+def give_result(out: Listener, facts: Mapping[str, Any], failure: PartialError | None) -> None:
+    """Give the result of a command. With --json nothing follows it, so the reason of a `failure`
+    comes before it, as a warning."""
+    if failure is not None:
+        remedy = f" ({failure.hint})" if failure.hint else ""
+        out.event("warning", message=one_line(failure.message + remedy))
+    out.result(**facts)
 
 
 def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:

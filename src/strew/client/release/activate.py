@@ -15,7 +15,7 @@ from strew.api.formats.values import NodeReport
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
-from strew.client.fleet.away import Demand, away_from, away_text, finish
+from strew.client.fleet.away import Demand, away_from, away_text, finish, give_result
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.roster import listed, tell_of
 from strew.client.output.listener import Listener
@@ -154,8 +154,9 @@ class _Waves:
             begun = await self._begin(wave, earlier, present)
             facts["left"] = self._left()
             if begun is None:
-                out.result(**facts, waves=reports, complete=False)
-                raise overtaken_error(str(name))
+                overtaken = overtaken_error(str(name))
+                give_result(out, facts | {"waves": reports, "complete": False}, overtaken)
+                raise overtaken
             progress, present = await self._follow(wave, following, begun, readiness, present)
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
             reached.update(peer for peer, one in progress.machines.items() if one.is_done)
@@ -172,7 +173,7 @@ class _Waves:
         away = await self._away_beside(readiness)
         failure = request.demand.failure(str(name), len(reached), away)
         await pointing.save_result(out, has_succeeded=failure is None)
-        facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
+        facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT and failure is None}
         return finish(out, facts, away, str(name), failure)
 
     async def _away_beside(self, readiness: Readiness) -> list[NodeReport]:
@@ -425,7 +426,7 @@ class _Waves:
         name, out = self._name, self._out
         error = progress.error(str(name))
         if progress.overtaken:
-            out.result(**facts)
+            give_result(out, facts, error)
             return error
         message, hint = error.message, "correct the version or the machines, and activate again"
         if wave.tag != CURRENT:
@@ -443,8 +444,9 @@ class _Waves:
             message += await self._undo(progress, facts)
             if facts.get("rollback", {}).get("failed"):
                 hint = f"'strew rollback {undo}' tries the failed machines again; then {hint}"
-        out.result(**facts)
-        return PartialError(message, hint=hint)
+        error = PartialError(message, hint=hint)
+        give_result(out, facts, error)
+        return error
 
     async def _undo(self, failed: WaveProgress, facts: dict[str, Any]) -> str:
         """Roll a failed rollout back, and add that to the `facts`. Returns the end of the error's
