@@ -717,6 +717,13 @@ class DiskStore:
             repair.edited_files(copy) if isinstance(copy, LocalCopy) and not copy.is_hidden else ()
         )
 
+    def damaged(self, artifact: ArtifactId) -> tuple[str, ...]:
+        """Paths of installed files and links that were deleted or edited since. Takes one stat(2)
+        each, and reads only the files that look changed. Added files do not count."""
+        copy = self._catalogue.places(artifact)[0]
+        with as_disk_errors("check", copy.root):
+            return repair.damaged_files(copy) if isinstance(copy, LocalCopy) else ()
+
     def intact_file(self, artifact: ArtifactId, entry_index: int) -> os.stat_result | None:
         """The status of a regular file at the artifact's path, if all of it was verified there, and
         nobody has written to it since."""

@@ -1,7 +1,9 @@
 """Keeps the links INTO/NAME/current on the version that followed names say is active.
 
 The link is replaced by one rename, whatever the size of the version. A version that is still being
-downloaded is activated once it is complete; until then the one before stays active.
+downloaded is activated once it is complete; until then the one before stays active. The same
+holds for a version whose files were deleted or edited here, which is reported as failed. The node
+does not repair it, because that would move a program's own data aside.
 
 After a restart the names become known one after the other. So a link is not moved by a pointer that
 is older than the one that set it, unless that one is known to be withdrawn.
@@ -12,9 +14,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shlex
 from collections.abc import Container, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from strew import clocks
 from strew.agent.artifacts.running.runner import Artifacts
@@ -24,10 +28,11 @@ from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import installed_tag, release_folder
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
+from strew.content.paths import printable
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.places import CURRENT_LINK, nesting_of
-from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError
+from strew.errors import ConfigurationError, DiskError, IntegrityError, NotFoundError, StrewError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
@@ -44,7 +49,19 @@ from strew.store.system.folders import OPEN_FOLDER
 from strew.store.system.posix import disk_error, sync_folder
 from strew.tasks import in_thread
 
+RECHECK_RATIO = 20
+"""A damaged version is checked again after this many times as long as its last check took. Lower:
+it is activated sooner after a repair, but a large edited file keeps the disk busy."""
+
 _log = Logger(__name__)
+
+
+class _Damage(NamedTuple):
+    """Why the version of a record is not activated, and when to check its files again."""
+
+    record: Publication
+    reason: str
+    recheck_s: float
 
 
 class Activator:
@@ -81,6 +98,8 @@ class Activator:
         self._linked: dict[str, ArtifactId] = {}
         self._refused: dict[str, str] = {}
         """By NAME, why its version cannot be activated, as it was logged."""
+        self._damage: dict[str, _Damage] = {}
+        """By NAME, the result of the last check of its files, if they were damaged."""
         self._locks: dict[str, asyncio.Lock] = {}
 
     def apply(self, wave: str, names: FollowedNames) -> None:
@@ -182,6 +201,10 @@ class Activator:
                 else:
                     refusal = self._trusting.trust.refusal(record)
                     if refusal is None and self._trusting.expiry(record, now_s) is None:
+                        if self._linked.get(name) != artifact:  # else only its link is restored
+                            await self._require_intact(name, record, path)
+                            if self._active.get(name) != record:
+                                return  # another version was activated during the check
                         await in_thread(self._link, name, path)
                     if not await self._trusting.begin([record], now_s):
                         return  # this has logged why
@@ -202,6 +225,23 @@ class Activator:
             self._done[name] = record
             version = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
+
+    async def _require_intact(self, name: str, record: Publication, path: Path) -> None:
+        """Raises IntegrityError if files of the version at `path` were deleted or edited."""
+        known, begun_s = self._damage.pop(name, None), self._driver.now()
+        if known is None or known.record != record or begun_s >= known.recheck_s:
+            damaged = await in_thread(self._store.damaged, record.artifact)
+            if not damaged:
+                return
+            others = f" and {len(damaged) - 1} more" if len(damaged) > 1 else ""
+            reason = printable(  # the remedy comes first, because a report cuts off long texts
+                f"its files were changed on this machine, run there: strew verify --repair "
+                f"{shlex.quote(str(path))} (deleted or edited: {damaged[0]}{others})"
+            )
+            now = self._driver.now()
+            known = _Damage(record, reason, now + RECHECK_RATIO * (now - begun_s))
+        self._damage[name] = known
+        raise IntegrityError(known.reason)
 
     def _is_followed(self, record: Publication) -> bool:
         return self._names is not None and self._names.activates(record)

@@ -106,6 +106,13 @@ def edited_files(copy: LocalCopy) -> tuple[str, ...]:
     )
 
 
+def damaged_files(copy: LocalCopy) -> tuple[str, ...]:
+    """The paths of the files and links that are missing or differ; see `DiskStore.damaged`."""
+    intact = {entry.path for entry, verdict in _verdicts(copy) if verdict is Ownership.OURS}
+    entries = copy.manifest.entries
+    return tuple(each.path for each in entries if each.kind != "dir" and each.path not in intact)
+
+
 def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Ownership]]:
     """The verdict on what is at the path of each file and link of the artifact, if anything is."""
     changes, manifest = Changes.from_copy(copy), copy.manifest
