@@ -501,9 +501,10 @@ def remove(
         async with connected(settings) as client:
             present = await client.resolve(name)
             pods = await ask_for_pods(client, out)
-            await Removal(client, settings, await client.names(), out).prepare(present)
-            await withdraw(client, present, settings, own_signatory(settings))
-        warn_of_pods(present, pods, out)
+            removal = Removal(client, settings, await client.names(), out)
+            for record in await removal.prepare(present):
+                await withdraw(client, record, settings, own_signatory(settings))
+                warn_of_pods(record, pods, out)
         return _published(present)
 
     async def work(out: Reporter, limit: Deadline) -> Published:

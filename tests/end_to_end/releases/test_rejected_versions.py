@@ -1,12 +1,15 @@
 """Neither a repeated rollback nor a removal makes a rejected version active again."""
 
+import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
 import strew
+from strew.content.manifest import Manifest
+from strew.store.chunks.copy import ReadableCopy
 from tests.end_to_end.releases.test_tags import ends, node, push, runs
 from tests.support.machines import Fleet
 
@@ -100,11 +103,97 @@ def test_a_removal_is_refused_if_no_pointer_can_prevent_the_return(
     assert settled_runs(fleet) == [*before, *["1.0=a"] * (follow != "app:*")]
 
 
+@pytest.mark.parametrize("by", ["command", "both pointers", "python"])
+def test_the_removal_of_current_frees_the_place_and_installs_nothing(fleet: Fleet, by: str) -> None:
+    start(fleet, "flat", follow="*")
+    push(fleet, "1=a 2=b 3=c")
+    ends(fleet, "rollback app:3")
+    ends(fleet, "rm app:1 app:2 app:3")
+    refusal = ends(fleet, "push app.bin web:1", 9).err
+    assert "app:current" in refusal and "app:previous" in refusal
+    if by == "python":
+        strew.remove("app:current", at=fleet.at, fleet_key=fleet.key.text)
+    else:
+        removed = ends(fleet, "rm app:current" + " app:previous" * (by != "command"))
+        assert removed.out.split() == ["app:previous", "app:current"]
+    assert settled_runs(fleet) == ["1=a", "2=b", "3=c", "2=b"]
+    ends(fleet, "push app.bin web:1 --wait")
+
+
+@pytest.mark.parametrize("harm", ["deleted", "edited"])
+@pytest.mark.parametrize("command", ["activate app:3", "rollback app:2"])
+def test_a_damaged_release_is_not_activated_before_its_repair(
+    fleet: Fleet, command: str, harm: str
+) -> None:
+    machine = fleet.node("one", "--layout", "releases", "--run", "true")
+    fleet.knows("one")
+    build = fleet.folder / "build"
+    build.mkdir()
+    for tag in "123":
+        for file in ("v", "lib"):
+            (build / file).write_text(tag)
+        ends(fleet, f"push build app:{tag} --wait" + " --stage" * (tag == "3"))
+    tag, current = "3" if "3" in command else "1", machine.into / "app/current"
+    release = machine.into / "app/releases" / tag
+    (release / "added").write_text("mine")
+    if harm == "deleted":
+        (release / "lib").unlink()
+    else:
+        (release / "lib").write_text("x")
+    assert "strew verify --repair" in ends(fleet, command, 8).err
+    assert (current / "v").read_text() == "2"
+    ends(fleet, f"verify --repair {release} --data {machine.data}")
+    ends(fleet, command)
+    assert [(current / file).read_text() for file in ("v", "lib", "added")] == [tag, tag, "mine"]
+    kept = [path.read_text() for path in machine.into.rglob("*before-strew*/**/lib")]
+    assert kept == ["x"] * (harm == "edited")
+
+
+@pytest.mark.parametrize("source", ["build", "build --times keep", "build/v"])
+def test_an_intact_release_is_activated_without_being_read(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    machine = fleet.node("one", "--layout", "releases")
+    fleet.knows("one")
+    build = fleet.folder / "build"
+    (build / "folder").mkdir(parents=True)
+    (build / "empty").touch()
+    (build / "v").touch()
+    (build / "link").symlink_to("v")
+    (build / "folder/hard").hardlink_to(build / "v")
+    for tag in "12":
+        (build / "v").write_text(tag)
+        ends(fleet, f"push {source} app:{tag} --wait")
+    machine.restart()
+    time.sleep(20)
+    read, check = [], ReadableCopy.check
+
+    def noted(copy: ReadableCopy, manifest: Manifest, indexes: Iterable[int]) -> object:
+        chunks = list(indexes)
+        read.extend(chunks if copy.kind == "installed" else ())
+        return check(copy, manifest, chunks)
+
+    monkeypatch.setattr(ReadableCopy, "check", noted)
+    ends(fleet, "rollback app:2")
+    assert (machine.into / "app/current/v").read_text() == "1" and not read
+
+
+def test_the_reason_of_a_failure_reaches_json(fleet: Fleet) -> None:
+    (fleet.folder / "app.bin").write_text("a")
+    ends(fleet, "push app.bin app:1")
+    ends(fleet, "activate app:1 --expect 0")
+    (fleet.folder / "app.bin").write_text("b")
+    for command in ("push app.bin app:2 --wait", "activate app:2", "rollback app:2"):
+        *_, reason, result = map(json.loads, ends(fleet, f"{command} --json", 8).out.splitlines())
+        assert reason["type"] == "warning" and "has reached no machine" in reason["message"]
+        assert result["type"] == "result" and not result.get("complete")
+
+
 def test_the_pointer_that_hides_a_rolled_back_version_is_not_removed(fleet: Fleet) -> None:
     start(fleet, "flat")
     push(fleet, "1=a 2=b")
     ends(fleet, "rollback app")
-    assert "would return to app:2" in ends(fleet, "rm app:current", 9).err
+    assert "would install app:2" in ends(fleet, "rm app:current", 9).err
     ends(fleet, "rm app:current app:2")
     assert settled_runs(fleet) == ["1=a", "2=b", "1=a"]
 

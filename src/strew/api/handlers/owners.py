@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from strew.api.client.client import Clients
     from strew.api.handlers.fleet import Fleet
 
+HOLDERS_SHOWN_MAX = 8
+
 
 async def require_place(
     fleet: Fleet, clients: Clients | None, reference: str, artifact: ArtifactId
@@ -65,12 +67,21 @@ async def require_place(
         if owner not in ("", name) and newest[owner].artifact != artifact:
             limit = limit_of_caller()
             is_readable = limit is None or limit.has(newest[owner].reference)
+            holders = [
+                record.reference
+                for record in reversed(records)
+                if name_of(record.reference) == owner
+                and follows(node.follows, record.reference)
+                and (limit is None or limit.has(record.reference))
+            ]
+            held = f", which holds it with {_listed(holders)}" if is_readable else ""
             raise _refusal(
                 reference,
                 node,
-                taken(file_name, owner if is_readable else ""),
+                taken(file_name, owner if is_readable else "") + held,
                 "rename the file or folder, or give --file-name for an address; or free the file "
-                "name: remove the versions of its owner, or do not follow both names there",
+                "name: remove these tags of its owner with 'strew rm', or do not follow both names "
+                "there",
             )
 
 
@@ -94,6 +105,13 @@ def _owner(deployment: Deployment, names: Sequence[str], artifacts: set[Artifact
                     return name
     refused = {r.name for r in deployment.releases if r.is_refused and r.artifact in artifacts}
     return next((name for name in names if name not in refused), "")
+
+
+def _listed(references: Sequence[str]) -> str:
+    """The first few references. Pointers come first, because users do not expect them."""
+    shown = sorted(references, key=is_pointer, reverse=True)[:HOLDERS_SHOWN_MAX]
+    others = len(references) - len(shown)
+    return ", ".join(shown) + (f" and {others} more" if others else "")
 
 
 def _refusal(reference: str, node: NodeReport, reason: str, hint: str) -> ConfigurationError:

@@ -76,21 +76,22 @@ async def rm(
             except NotFoundError as error:
                 failures.append(error)
         removal = Removal(process, settings, await process.names(), out)
-        wanted.sort(key=lambda name: removal.number_of(str(name)))
+        wanted = removal.in_order(wanted)
         for name in wanted:  # which grows by the other names of images
             try:
                 present = await _present(process, name, again=signatory is not None)
                 if pods is None:  # first: a limited token cannot read an artifact without a name
                     pods = await ask_for_pods(process, out)
-                await removal.prepare(present)
-                withdrawals.append(await withdraw(process, present, settings, signatory))
+                for record in await removal.prepare(present):
+                    withdrawals.append(await withdraw(process, record, settings, signatory))
+                    removal.on_removed(record)
+                    out.event("taken-back", reference=record.reference, artifact=record.artifact)
+                    out.line(record.reference)
+                    affected += warn_of_pods(record, pods, out)
+                    _warn_of_signers(record, withdrawals[-1], key, out)
             except StrewError as error:
                 failures.append(error)
                 continue
-            removal.on_removed(present)
-            out.event("taken-back", reference=str(name), artifact=present.artifact)
-            out.line(str(name))
-            affected += warn_of_pods(present, pods, out)
             try:
                 others = await _other_names(process, present)
             except StrewError as error:
@@ -101,7 +102,6 @@ async def rm(
             elif others and not is_pointer(present.reference):
                 shown = ", ".join(others[:NAMES_SHOWN_MAX])
                 out.note(f"its files stay at the origin, and on machines that follow {shown}")
-            _warn_of_signers(present, withdrawals[-1], key, out)
     for failure in failures:
         out.failure(failure)
     if failures:

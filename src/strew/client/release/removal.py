@@ -3,10 +3,12 @@
 A machine with the layout `flat` installs the last name of each file, and one with the layout
 `releases` activates the last pointer that applies to it. When that name is removed, the name before
 it counts again, even if its hook has failed or it was rolled back.
+
+The removal of NAME:current takes all pointers of its NAME with it, and never installs anything.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,6 +19,7 @@ from strew.client.release.history import read_history
 from strew.client.release.pointing import Pointing, require_files
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
+from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import ConfigurationError
 from strew.protocol.history import History
@@ -39,7 +42,12 @@ class _Follower(NamedTuple):
             own = (r for r in records if r.name == file and follows(self.patterns, r.reference))
         else:
             own = (r for r in records if applies(r.reference, *self.wave))
-        return max(own, key=lambda r: (not is_previous(r.reference), rank(r)), default=None)
+        return max(own, key=_precedence, default=None)
+
+
+def _precedence(record: Publication) -> tuple[Any, ...]:
+    """Sort key: the last record is the one that counts."""
+    return not is_previous(record.reference), rank(record)
 
 
 def _follower(node: NodeReport) -> _Follower:
@@ -67,15 +75,58 @@ class Removal:
     def _put(self, record: Publication) -> None:
         self._names.setdefault(name_of(record.reference), {})[record.reference] = record
 
-    def number_of(self, reference: str) -> int:
-        """Sort key. If the oldest name is removed first, no machine returns to one on the way."""
-        record = self._names.get(name_of(reference), {}).get(reference)
-        return record.version if record is not None else 0
+    def in_order(self, names: Sequence[Name]) -> list[Name]:
+        """The order in which no machine returns to one of these names on the way: the oldest first,
+        and NAME:current last. Pointers that go with it are left out."""
+        ending = {n.name for n in names if n.tag == CURRENT and self._record_of(n) is not None}
+
+        def turn(name: Name) -> tuple[bool, int]:
+            record = self._record_of(name)
+            return name.tag == CURRENT, record.version if record is not None else 0
+
+        own = (
+            n for n in names if n.name not in ending or n.tag == CURRENT or not is_pointer(str(n))
+        )
+        return sorted(own, key=turn)
+
+    def _record_of(self, name: Name) -> Publication | None:
+        return self._names.get(name.name, {}).get(str(name))
 
     def on_removed(self, record: Publication) -> None:
         self._names.get(name_of(record.reference), {}).pop(record.reference, None)
 
-    async def prepare(self, removed: Publication) -> None:
+    async def prepare(self, removed: Publication) -> list[Publication]:
+        """Return the records to withdraw, in order, to remove a name. Raises ConfigurationError,
+        and changes nothing, if machines would install a version that they must not."""
+        if tag_in(removed) != CURRENT:
+            await self._keep_from_rejected(removed)
+            return [removed]
+        known = self._names.get(name_of(removed.reference), {})
+        records = [*(r for r in known.values() if r.reference != removed.reference), removed]
+        await self._require_no_install(removed, records)
+        pointers = (record for record in records if is_pointer(record.reference))
+        return sorted(pointers, key=_precedence)
+
+    async def _require_no_install(
+        self, current: Publication, records: Sequence[Publication]
+    ) -> None:
+        """Raises ConfigurationError if a machine with the layout `flat` would install a version
+        once its NAME has no pointers."""
+        versions = [record for record in records if not is_pointer(record.reference)]
+        due: dict[str, Publication] = {}
+        for follower in await self._followers_of([current]) if versions else ():
+            if follower.wave is None:
+                own = [
+                    record for record in versions if follows(follower.patterns, record.reference)
+                ]
+                due |= {record.reference: record for record in _held_back_by(current, own)}
+        if references := [record.reference for record in sorted(due.values(), key=rank)]:
+            raise ConfigurationError(
+                f"{current.reference} is not removed: machines would install {references[-1]}",
+                hint=f"remove them together: strew rm {' '.join(references)} {current.reference}",
+            )
+
+    async def _keep_from_rejected(self, removed: Publication) -> None:
         """If a NAME was only ever pushed, and its machines would return to a rejected version,
         activate the last good one. Raises ConfigurationError, and changes nothing, if a machine
         would return to a rejected version all the same."""
@@ -125,6 +176,17 @@ class Removal:
         )
         self._put(await pointing.make_current(await pointing.pointers(), self._out))
         self._out.warn(f"activated {version.reference}, because later versions have failed")
+
+
+def _held_back_by(current: Publication, versions: Sequence[Publication]) -> list[Publication]:
+    """The versions with other files that only this pointer keeps from being installed."""
+    active = max((r.version for r in versions if r.artifact == current.artifact), default=0)
+    return [
+        record
+        for record in versions
+        if record.artifact != current.artifact
+        and record.version > (active if record.name == current.name else current.version)
+    ]
 
 
 def _rejected_for(
