@@ -150,6 +150,7 @@ class DiskStore:
         on_progress: ProgressCallback | None = None,
         kept: KeptAttributes = PLAIN,
         known: KnownDigests | None = None,
+        on_listed: Callable[[ScannedInput], object] = lambda source: None,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
         path. `kept` says what is published of the files beside names, content, permissions and
@@ -159,7 +160,7 @@ class DiskStore:
         leave the folder, invalid names), InputChangedError if it changed in the meantime,
         NotFoundError if the path does not exist, and DiskError if it cannot be read."""
         earlier = known.earlier[0].entries if known and known.earlier else ()
-        source = scan(path, name, kept, earlier=earlier)
+        on_listed(source := scan(path, name, kept, earlier=earlier))
         manifest = read_manifest(source, on_progress, known)
         if known is not None:
             known.remember(source, manifest)

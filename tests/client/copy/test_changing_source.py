@@ -3,6 +3,7 @@ arrives, the source stays as the user left it, and no host gets a file that the 
 
 import os
 import random
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from strew.store.ingest.in_use import SourceInUse
 from tests.cli.commands.test_cp import WEIGHTS
 from tests.cli.commands.test_cp import hosts as hosts
 from tests.store.ingest.test_in_use import append
+from tests.store.merges import edit_unnoticed, write
 from tests.support import sources
 from tests.support.processes import call
 
@@ -162,6 +164,7 @@ def test_half_a_checkpoint_never_replaces_a_whole_one(
         done = call(*words, env=hosts.env, cwd=hosts.folder)
     (failed,) = done.final["failed"]
     assert done.code and "w.bin': it is still being written" in failed["message"]
+    assert failed["code"] == "changed" and "--replace" in failed["hint"]
     copied = contents(hosts.folder / "hosts/a")
     assert copied[source.removeprefix("m/") if source != "m" else "m/w.bin"] == WEIGHTS
     assert source != "m" or copied["m/log"] == b"line\n" * 2
@@ -169,6 +172,63 @@ def test_half_a_checkpoint_never_replaces_a_whole_one(
     assert hosts.cp("-a", source, "a:").code == 0
     assert checkpoint.read_bytes() in contents(hosts.folder / "hosts/a").values()
     assert not list(hosts.folder.glob("hosts/a/.before-strew"))
+
+
+def copy(hosts, pack, *flags):
+    words = "cp", "m", "a:", "--json", "--pack", pack, *flags, *hosts.flags
+    return call(*words, env=hosts.env, cwd=hosts.folder)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_an_open_file_that_is_new_or_has_the_same_length_is_named(hosts):
+    source = hosts.folder / "m"
+    assert copy(hosts, "auto").code == 0
+    with (source / "new").open("wb", 0) as new, (source / "sub/notes").open("r+b", 0) as notes:
+        new.write(b"half")
+        notes.write(b"n")
+        done = copy(hosts, "auto")
+    (warning,) = (event for event in done.events if event["type"] == "warning")
+    assert done.code == 0 and "incomplete: 'new', 'sub/notes'" in warning["message"]
+    assert contents(hosts.folder / "hosts/a/m") == contents(source)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+def test_a_rotated_log_needs_replace_and_a_dry_run_knows_it(hosts, pack):
+    before = {"shorter": b"1\n2\n", "longer": b"1\n", "going": b"1\n", "large": WEIGHTS}
+    after = {"shorter": b"3\n", "longer": b"2\n3\n", "going": b"1\n2\n", "large": WEIGHTS + b"2"}
+    source, host = write(hosts.folder / "m", before), hosts.folder / "hosts/a"
+    assert copy(hosts, "auto", "-a").code == 0
+    with ExitStack() as stack:
+        for path, content in after.items():
+            stack.enter_context((source / path).open("wb", 0)).write(content)
+        for flags in (["--dry-run"], []):
+            (failed,) = copy(hosts, pack, "-a", *flags).final["failed"]
+            assert failed["code"] == "changed" and "--replace" in failed["hint"]
+            named = [path for path in after if f"{path}'" in failed["message"]]
+            assert named == ["shorter", "longer"]
+        assert copy(hosts, pack, "-a", "--replace").code == 0
+    assert contents(host / "m") == contents(source)
+    assert contents(host / ".before-strew/1/m") == {"shorter": b"1\n2\n", "longer": b"1\n"}
+
+
+@pytest.mark.slow
+@pytest.mark.guard("lost data")
+@pytest.mark.parametrize("pack", ["auto", "always"])
+def test_a_file_that_was_held_back_stays_that_of_strew(hosts, pack):
+    source, host = hosts.folder / "m", hosts.folder / "hosts/a"
+    assert copy(hosts, "auto").code == 0
+    with (source / "w.bin").open("wb", 0) as file, (source / "sub/notes").open("wb"):
+        half = len(WEIGHTS) // 2
+        file.write(WEIGHTS[:half][::-1])
+        edit_unnoticed(host / "m/sub/notes", "mine")
+        assert copy(hosts, pack).final["failed"]
+        file.write(WEIGHTS[half:])
+    assert copy(hosts, pack).code == 0
+    assert contents(host / "m") == contents(source)
+    assert contents(host / ".before-strew/1/m") == {"sub/notes": b"mine"}
 
 
 @pytest.mark.slow

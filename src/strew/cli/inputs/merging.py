@@ -23,7 +23,8 @@ _NO_DELETE = switch("--no-delete", "Leave the files in place that have left the 
 _DRY_RUN = switch("--dry-run", "Show what would be added, replaced and deleted; change nothing.")
 _REPLACE = flag(
     "--replace",
-    "Go on if a folder of yours is where a file should go, or the reverse, and keep it aside.",
+    "Go on if a folder of yours is where a file should go, or the reverse, and keep it aside. "
+    "With cp, the same for a host's file whose source is being written anew, as a rotated log is.",
 )
 
 

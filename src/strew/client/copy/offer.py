@@ -17,7 +17,7 @@ from strew.client.output.listener import Listener, run_with_progress
 from strew.client.output.text import counted, first_few
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import subject_of_share, update_last_push
-from strew.client.push.local_input import tell_of_reading, without_own_folders
+from strew.client.push.local_input import tell_of_reading, warn_of_unfinished, without_own_folders
 from strew.client.push.request import is_path
 from strew.client.share_request import Share
 from strew.content.listing import encoded
@@ -68,6 +68,7 @@ class Offer:
         source = share.push.source
         self.path = expanded(source) if isinstance(source, str) and is_path(source) else None
         self._files: SourceInUse | None = None
+        self._unfinished_when_read: list[str] = []
         self._told_nodes: tuple[bytes, ...] | None = None
         """The unfinished files that the first order with a ticket has named."""
         self._begin()
@@ -154,6 +155,7 @@ class Offer:
         self._files = files
         with closing(out.progress()) as progress:
             await run_with_progress(files.read, progress, path.name, "reading")
+        self._unfinished_when_read = await in_thread(files.unfinished)
         self.manifest, known = files.manifest, files.known
         if is_first:
             await tell_of_reading(
@@ -231,6 +233,10 @@ class Offer:
                 f"{counted(len(paths), 'file')} grew during the copy, so hosts lack the end: "
                 f"{first_few(paths, LISTED_MAX)}"
             )
+        named = {*outdated, *map(repr, (*grown, *left_out))}
+        warn_of_unfinished(
+            [path for path in self._unfinished_when_read if repr(path) not in named], self._out
+        )
         if outdated:
             self._out.warn(
                 f"{counted(len(outdated), 'file')} changed during the copy, so hosts may have an "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -18,6 +18,7 @@ from strew.client.machine.kept import KEPT
 from strew.client.machine.state_folder import state_folder
 from strew.client.machine.temp_folder import BLOCK_BYTES, spool
 from strew.client.output.listener import Listener, run_with_progress
+from strew.client.output.text import counted
 from strew.client.push.request import Push
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -39,6 +40,8 @@ class LocalInput(msgspec.Struct, frozen=True):
 
     manifest: Manifest
     store: DiskStore
+    unfinished: tuple[str, ...] = ()
+    """The files that were still being written when they were read."""
 
 
 def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttributes:
@@ -62,15 +65,22 @@ async def ingested(
     UsageError, InputChangedError, NotFoundError or DiskError."""
     with without_collection():
         from strew.store.disk import DiskStore
+        from strew.store.ingest.writers import still_written
 
-    store = DiskStore(folder)
+    store, unfinished = DiskStore(folder), list[str]()
     progress = out.progress()
     try:
         if read is not None:
             manifest = await in_thread(store.add_source, read.scanned, read.manifest)
         else:
             manifest = await run_with_progress(
-                lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
+                lambda step: store.ingest(
+                    path,
+                    on_progress=step,
+                    kept=kept,
+                    known=known,
+                    on_listed=lambda source: unfinished.extend(still_written(source)),
+                ),
                 progress,
                 path.name,
                 "reading",
@@ -79,11 +89,12 @@ async def ingested(
         progress.close()
         if read is None:
             await tell_of_reading(path, manifest, store.notes(manifest.id), kept, out)
+            warn_of_unfinished(unfinished, out)
         if known is not None and known.failure:
             out.warn(
                 f"cannot write {str(known.path)!r}: {known.failure}; the next push reads all files"
             )
-        yield LocalInput(manifest, store)
+        yield LocalInput(manifest, store, tuple(unfinished))
     except (InputChangedError, IntegrityError):
         if known is not None:  # a file may have changed without a new time
             known.forget()
@@ -111,6 +122,15 @@ async def tell_of_reading(
         for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
             protects = deletes and warning.startswith("--exclude")
             out.warn(warning + "; what it matches on the hosts is not deleted" * protects)
+
+
+def warn_of_unfinished(paths: Sequence[str], out: Listener) -> None:
+    """Name the files that were open for writing when they were read."""
+    if paths:
+        out.warn(
+            f"read {counted(len(paths), 'file')} that a program is still writing, and that may be "
+            f"incomplete: {', '.join(map(repr, paths))}"
+        )
 
 
 async def require_unchanged(store: DiskStore, artifact: ArtifactId) -> None:

@@ -21,6 +21,7 @@ from strew.client.push.local_input import LocalInput, ingested, spool_input, wit
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
 from strew.client.push.tracker_steps import Deliver, Delivered
+from strew.client.push.unfinished import require_not_shorter
 from strew.client.push.upload import UPLOADING, is_intact_at, upload
 from strew.client.remote_sources import Import
 from strew.client.source_addresses import name_in
@@ -153,6 +154,8 @@ async def local_source(
                 early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
             async with ingested(path, folder / "store", out, kept, known=known) as ingest:
                 await early.aclose()
+                if ingest.unfinished:
+                    await to.outlast_restarts(partial(require_not_shorter, tracker, name, ingest))
                 async with last_push(settings, name.name, ingest, request, kept) as last:
                     yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
 

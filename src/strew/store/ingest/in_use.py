@@ -38,7 +38,7 @@ from strew.store.ingest.scanning import (
     scan,
 )
 from strew.store.ingest.snapshots import SourceFiles, read_beginning, recent_files, take_snapshots
-from strew.store.ingest.writers import is_open_for_writing
+from strew.store.ingest.writers import ACTIVE_NS, is_open_for_writing
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors, changed
 from strew.store.system.signatures import SIGNATURE_WORDS, signature_of
@@ -48,9 +48,6 @@ _BLOCK_BYTES = 1 << 20
 
 _SNAPSHOTS_FIRST, _SNAPSHOTS_LATER = 256, 20_000
 """The most snapshots before, and after, a change has made the copy begin again."""
-
-ACTIVE_NS = 60 * 10**9
-"""A file that has rested for this long counts as whole, even if a program has it open."""
 
 
 class SourceInUse:

@@ -5,6 +5,7 @@ mapped is written back before it is read. Pages in memory file systems never bec
 
 import errno
 import fcntl
+import heapq
 import os
 import signal
 import struct
@@ -12,7 +13,8 @@ from collections.abc import Sequence
 from io import FileIO
 from typing import Final
 
-from strew.store.ingest.scanning import ScannedInput
+from strew import clocks
+from strew.store.ingest.scanning import IDENTITY_WORDS, ScannedInput
 from strew.store.system.posix import (
     flushes_at_once,
     is_local_disk,
@@ -23,6 +25,12 @@ from strew.store.system.posix import (
 PROBED_MAX: Final = 1000
 """The most files that are asked one by one whether a program has them open. For more, it is cheaper
 to flush their disk."""
+
+ACTIVE_NS: Final = 60 * 10**9
+"""A file that has rested for this long counts as whole, even if a program has it open."""
+
+_NEWEST_MAX: Final = 256
+"""Only the paths that have changed last are asked whether they are still being written."""
 
 _IN_MEMORY: Final = (0x01021994, 0x858458F6, 0x958458F6)
 """tmpfs, ramfs and hugetlbfs; from linux/magic.h."""
@@ -48,6 +56,17 @@ def is_open_for_writing(path: str) -> bool | None:
     except OSError as error:
         return True if isinstance(error, BlockingIOError) else None
     return False
+
+
+def still_written(source: ScannedInput) -> list[str]:
+    """The files that were written just now, and are known to be open for writing."""
+    changes_ns = source.identities[IDENTITY_WORDS - 1 :: IDENTITY_WORDS]
+    if max(changes_ns, default=0) <= (rested_ns := clocks.unix_ns() - ACTIVE_NS):
+        return []
+    newest = heapq.nlargest(_NEWEST_MAX, range(len(changes_ns)), key=changes_ns.__getitem__)
+    active = (source.entries[index] for index in sorted(newest) if changes_ns[index] > rested_ns)
+    files = (entry for entry in active if entry.kind == "file")
+    return [entry.path for entry in files if is_open_for_writing(source.path_of(entry))]
 
 
 def make_writes_visible(source: ScannedInput, indexes: Sequence[int]) -> bool:

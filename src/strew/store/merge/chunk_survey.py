@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from blake3 import blake3
 
 from strew.content.bitfield import Bitfield
+from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.store.chunks.comparing import compare
@@ -115,6 +116,33 @@ class ChunkSurvey(Survey):
                 if found != data[position : position + length_bytes]:
                     self.contents[index] = DIFFERS
             position += length_bytes
+
+    def chunks_to_continue(self, index: int, size_bytes: int) -> list[int] | None:
+        """Compare a shorter file at the target with the beginning of its entry. Returns None if it
+        differs, and else the chunks that reach beyond it, for `begins_like`."""
+        manifest, entry, left = self.manifest, self.manifest.entries[index], []
+        with self.files.opened(entry.path) as fd:
+            for chunk in manifest.chunks_of_file(index):
+                spans = manifest.spans(chunk)
+                _, offset_bytes, length_bytes = next(s for s in spans if s.entry_index == index)
+                if offset_bytes >= size_bytes:
+                    break
+                if len(spans) > 1 or offset_bytes + length_bytes > size_bytes:
+                    left.append(chunk)
+                elif digest_of(os.pread(fd, length_bytes, offset_bytes)) != manifest.digest(chunk):
+                    return None
+        return left if has_holes(self.files, entry) else None
+
+    def begins_like(self, index: int, chunk: int, data: bytes) -> bool:
+        """Whether a file at the target fits a verified chunk, as far as the file goes."""
+        position = 0
+        with self.placement.opened(self.manifest, index) as fd:
+            for each, offset_bytes, length_bytes in self.manifest.spans(chunk):
+                found = os.pread(fd, length_bytes, offset_bytes) if each == index else b""
+                if found != data[position : position + len(found)]:
+                    return False
+                position += length_bytes
+        return True
 
     def conclude(self, compared: frozenset[int] = frozenset()) -> None:
         """Decide the files whose chunks are all there, or were `compared`."""

@@ -171,6 +171,8 @@ class Merging:
                 changes.missing.add(index)
             if index in changes.missing:
                 lost.add(entry.path)
+                with contextlib.suppress(PermissionError):
+                    self._keep_earlier(entry)
         self._target.close()
         self._stage.close()
         if self._changes.has_new_entries:  # hidden files leave the folder before it gets its time
@@ -188,6 +190,17 @@ class Merging:
             link = self._target.link_target(path) if stat.S_ISLNK(status.st_mode) else ""
             if self._survey.seems_own(path, status, link):
                 self._changes.keep_in_mark(path, status, link, is_leaving=True)
+
+    def _keep_earlier(self, entry: Entry) -> None:
+        """Keep an unedited file of strew's in the mark although its entry has not replaced it. One
+        of the entry's length would pass for the new file, so that is left out."""
+        survey, status = self._survey, self._target.status(path := entry.path)
+        if entry.kind == "hard":
+            entry = self._version.entries[self._version.find(entry.target)]
+        if status is None or not stat.S_ISREG(status.st_mode) or status.st_size == entry.size_bytes:
+            return
+        if survey.seems_own(path, status, "") and survey.is_edited(path, status) is False:
+            self._changes.keep_in_mark(path, status, "")
 
     def _settle(self) -> bool:
         """Set permissions and times, and write the mark. Returns whether all could be flushed."""

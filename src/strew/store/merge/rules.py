@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import DiskError
+from strew.errors import DiskError, InputChangedError
 
 Deletes = Literal["own", "all", "none"]
 """Which files leave the target if the artifact lacks them: those that strew installed, all, or
@@ -38,7 +38,8 @@ class MergeRules:
     keeps_manifest: bool = False
     """Whether a folder's mark gets its manifest, with which an update reads only changed files."""
     replaces: bool = False
-    """Whether a folder that is in the way of a file is kept aside, instead of being refused."""
+    """Whether a folder that is in the way of a file is kept aside, instead of being refused. The
+    same holds for a file that an `unfinished` one does not continue."""
     selection: Selection = EVERYTHING
     """The selected paths. Other files at the target stay there."""
     spared: tuple[bytes, ...] = ()
@@ -94,9 +95,25 @@ class Merged:
     """What could not be changed, while all else was. The command then fails."""
 
 
-def failure_of(failure: str) -> DiskError:
+STILL_WRITTEN: Final = "it is still being written at the source"
+"""The reason in a `Merged.failure` for which the target is not at fault."""
+
+
+def still_written_error(message: str) -> InputChangedError:
+    """The error for an unfinished file that has not replaced the target's."""
+    return InputChangedError(
+        message,
+        hint="copy again when the file is complete, or --exclude it; for a rotated log give "
+        "--replace, which keeps the host's file aside",
+    )
+
+
+def failure_of(failure: str) -> DiskError | InputChangedError:
     """The error for `Merged.failure`."""
+    message = f"{failure} (all else is up to date)"
+    if STILL_WRITTEN in failure:
+        return still_written_error(message)
     return DiskError(
-        f"{failure} (all else is up to date)",
+        message,
         hint="check its owner, permissions and file system, or leave it out with --exclude",
     )

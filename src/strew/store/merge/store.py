@@ -6,6 +6,7 @@ The unchanged files are served from the target meanwhile."""
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from strew.content.bitfield import Bitfield
@@ -26,7 +27,7 @@ from strew.store.merge.rules import Merged, MergeRules
 from strew.store.merge.survey import DIFFERS, SAME, UNDECIDED
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.merge.tree import Tree, naming_paths
-from strew.store.merge.unfinished import hold_back
+from strew.store.merge.unfinished import continues_in, hold_back
 from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import LocalFilling, OnContent
 from strew.store.system.folders import kind_at
@@ -124,7 +125,7 @@ class MergingStore(DiskStore):
             placement.copy_shared(manifest, index)
         installing.require_untouched(copy)
         stage = Tree(placement.root, is_tree=manifest.is_tree, inode=copy.part_inode)
-        hold_back(change_set, stage, self._rules.unfinished)
+        hold_back(change_set, self._rules.unfinished, partial(continues_in, stage, change_set))
         merging = Merging(change_set, placement.root, self._catalogue.room, copy.part_inode)
         try:
             merging.prepare()

@@ -56,6 +56,22 @@ def decide(survey: Survey, doubts: Doubts | None, channel: Channel) -> None:
                 contents[index] = DIFFERS
 
 
+def continues(survey: Survey, channel: Channel, index: int, size_bytes: int) -> bool:
+    """Whether a file of the source begins with the target's, which has this length."""
+    entry = survey.version.entries[index]
+    ranges = [
+        (index, at, min(length, size_bytes - at))
+        for _, at, length in _ranges_of(index, entry)
+        if at < size_bytes
+    ]
+    with _old_file(survey, entry) as fd:
+        return has_holes(survey.files, entry) and all(
+            _block_in(fd, [at], length, wanted)
+            for _, blocks in _with_digests(ranges, channel)
+            for (_, at, length), wanted in blocks
+        )
+
+
 def fill(
     stage: Tree, held: Container[int], change_set: ChangeSet, channel: Channel, rate: float | None
 ) -> OwnWrites:

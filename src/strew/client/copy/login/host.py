@@ -10,6 +10,7 @@ import stat
 import sys
 from collections.abc import Callable
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +29,7 @@ from strew.store.merge.rules import Merged
 from strew.store.merge.survey import Survey
 from strew.store.merge.target_paths import TargetPaths, without_new_folders
 from strew.store.merge.tree import Tree, naming_paths
-from strew.store.merge.unfinished import hold_back
+from strew.store.merge.unfinished import continues_in, hold_back
 from strew.store.system.own_writes import OwnWrites
 from strew.store.system.posix import as_disk_errors, free_bytes_at, no_room_error
 from strew.store.system.room import UNLIMITED, Room
@@ -93,6 +94,8 @@ class _Receiving:
         ):
             listed, change_set = self._compare(target)
             if order.rules.is_dry_run:
+                continues = partial(blocks.continues, change_set.survey, self._channel)
+                self._hold_back(change_set, continues)
                 notes = messages.of_merge(change_set, None)
                 self._needed_bytes = change_set.new_bytes
             else:
@@ -112,6 +115,11 @@ class _Receiving:
 
     def _unfinished(self) -> tuple[bytes, ...]:
         return tuple(filter(None, self._channel.answer().split(b"\0")))
+
+    def _hold_back(self, change_set: ChangeSet, continues: Callable[[int, int], bool]) -> None:
+        if any(change_set.actions[index] != "add" for index in change_set.new):
+            self._channel.ask("unfinished")
+            hold_back(change_set, self._unfinished(), continues)
 
     def _compare(self, target: Path) -> tuple[Listed, ChangeSet]:
         order, channel = self._order, self._channel
@@ -168,9 +176,7 @@ class _Receiving:
                 with as_disk_errors("write", survey.place.root):
                     writes = self._fill(change_set, stage, room, limits.rate_bytes_per_s)
                     blocks.require_untouched(stage, writes, survey, self._channel)
-                    if any(change_set.actions[index] != "add" for index in change_set.new):
-                        self._channel.ask("unfinished")
-                        hold_back(change_set, stage, self._unfinished())
+                    self._hold_back(change_set, partial(continues_in, stage, change_set))
                     merging.prepare()
                     writes.compare_finished(survey.signatures)
                     blocks.require_untouched(stage, writes, survey, self._channel)
