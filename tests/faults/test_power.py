@@ -15,6 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from strew.security.signed_records import SignedRecords
+from strew.store.target import hidden
 from tests.faults.disks import cut_power, make_image, mounted
 from tests.store.makers import portrait, write_file
 from tests.support.machines import Api, Fleet, remove
@@ -104,7 +105,8 @@ def recover(fleet: Fleet, cut: Cut, portraits: list[object], newest: str) -> flo
         try:
             node.event("transfer", artifact=newest, within_s=WITHIN_S)
             assert portraits[-1] == portrait(target)
-            until(lambda: os.listdir(target.parent) == ["app"], "the deletion in the background")
+            staying = {"app", hidden.of_inode("app", target.stat().st_ino, hidden.MARK)}
+            until(lambda: {*os.listdir(target.parent)} <= staying, "the deletion in the background")
             assert "Traceback" not in node.errors, node.errors
             assert floor_in(disk / "data") >= cut.floor
         finally:
