@@ -104,8 +104,8 @@ def test_an_ended_lab_with_sites_leaves_nothing(
     until(lambda: len(processes_below(tmp_path)) >= 2, "a node's process")
     names = [Path(path).name for path in left_of(lab.process.pid)]
     pids = [pid for some in namespaces.processes_in(names).values() for pid in some]
-    assert any(b"delay_line" in Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids)
-    assert any(b"STREW_ZONE=site0" in Path(f"/proc/{pid}/environ").read_bytes() for pid in pids)
+    assert any(b"delay_line" in of_process(pid, "cmdline") for pid in pids)
+    assert any(b"STREW_ZONE=site0" in of_process(pid, "environ") for pid in pids)
     lab.stop(number)
     if number == signal.SIGKILL:
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -131,6 +131,14 @@ def test_the_next_lab_removes_what_a_killed_one_left(tmp_path: Path) -> None:
     assert not left_of(lab.process.pid)
     assert not processes_below(tmp_path)
     assert not list(tmp_path.iterdir())
+
+
+def of_process(pid: int, name: str) -> bytes:
+    """A file of a process in /proc; empty for a short-lived one that has ended."""
+    try:
+        return Path(f"/proc/{pid}/{name}").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return b""
 
 
 def running(folder: Path, *more: str) -> Running:

@@ -95,7 +95,7 @@ def test_lost_files_modes_and_links_come_back(
     (root / "lib/deep/er").chmod(0o755)
     (root / "lib/deep/er/07").unlink()
     (root / "lib/empty").unlink()
-    (root / "bin/run").chmod(0o600)
+    (root / "bin/run").chmod(0o777)
     (root / "link").unlink()
     (root / "link").write_text("no link")
     (root / "empty folder").rmdir()
