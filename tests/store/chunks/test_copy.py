@@ -95,12 +95,12 @@ def test_lost_files_modes_and_links_come_back(
     (root / "lib/deep/er").chmod(0o755)
     (root / "lib/deep/er/07").unlink()
     (root / "lib/empty").unlink()
-    (root / "bin/run").chmod(0o777)
+    (root / "bin/run").chmod(0o600)
     (root / "link").unlink()
     (root / "link").write_text("no link")
     (root / "empty folder").rmdir()
     os.truncate(root / "big", 100)
-    assert len(store.discrepancies(manifest.id)) == 7
+    assert len(store.discrepancies(manifest.id)) == 6, "a stricter mode is none"
     assert not store.begin(manifest, root).complete
     copy_chunks(origin, store, manifest)
     store.finish(manifest.id)
@@ -110,7 +110,7 @@ def test_lost_files_modes_and_links_come_back(
     assert (root / "link.before-strew").read_text() == "no link"
     (root / "link.before-strew").unlink()
     (root / "bin/run.before-strew").unlink(missing_ok=True)  # its only chunk could not clear it
-    (source / "bin/run").chmod(0o700)  # only the owner gets back what a user has taken
+    (source / "bin/run").chmod(0o600)  # the stricter mode stays
     assert portrait(root) == portrait(source)
 
 
