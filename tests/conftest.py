@@ -105,6 +105,8 @@ def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
     from tests.virtual.world import virtual_world
 
     folder = request.getfixturevalue("tmp_path")
+    # The Python API keeps its loop by process id, and the test has the same id in each world.
+    request.getfixturevalue("monkeypatch").setattr("strew.library.loop._loops", {})
     with virtual_world(int(os.environ.get("VIRTUAL_SEED", 0)), folder, time.time()) as world:
         yield world
 
