@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import structlog
@@ -106,8 +107,10 @@ def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
 
     folder = request.getfixturevalue("tmp_path")
     # The Python API keeps its loop by process id, and the test has the same id in each world.
-    request.getfixturevalue("monkeypatch").setattr("strew.library.loop._loops", {})
-    with virtual_world(int(os.environ.get("VIRTUAL_SEED", 0)), folder, time.time()) as world:
+    with (
+        mock.patch("strew.library.loop._loops", {}),
+        virtual_world(int(os.environ.get("VIRTUAL_SEED", 0)), folder, time.time()) as world,
+    ):
         yield world
 
 
