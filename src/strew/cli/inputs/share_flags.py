@@ -75,7 +75,7 @@ class ShareFlags(SelectionFlags):
             raise UsageError(
                 f"unknown flag {quoted(source)}", hint="use ./-NAME for a file with this name"
             )
-        if self.size is not None and not is_input:
+        if self.size is not None and has_files(source):
             raise UsageError("--size is for standard input")
         kept = KeptAttributes(
             *(times_of(self.times), keeps_owners, self.follow_links, self.any_name),

@@ -70,8 +70,7 @@ class LeavingPath(NamedTuple):
 
 class ChangeSet:
     """The changes that give a target the files of an artifact. Raises UsageError if a folder is in
-    the way or an exclusion is ambiguous, DiskError if none of the changes can be made, and OSError
-    if the target cannot be read.
+    the way, DiskError if none of the changes can be made, and OSError if the target cannot be read.
 
     `actions` has what happens to the entries that change, by their index. `leaving` has each folder
     after all that is in it. `staying` is the beginning of the next mark: the files of earlier

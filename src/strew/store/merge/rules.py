@@ -68,7 +68,7 @@ class MergeRules:
 
     @property
     def flag(self) -> str:
-        """A flag that was given, of those that released versions do not know; empty if none was."""
+        """The flag that asks for a dry run or says what to delete; empty if none was given."""
         if self.is_dry_run:
             return "--dry-run"
         return {"own": "", "all": "--delete", "none": "--no-delete"}[self.deletes]
