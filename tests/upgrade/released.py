@@ -44,9 +44,11 @@ def unpack(archive: str, folder: Path) -> None:
 
 
 def restore_attributes(archive: str, folder: Path) -> None:
-    """Give unpacked files their extended attributes and exact times, by which strew knows them."""
+    """Give unpacked files their extended attributes and exact times, by which strew knows them.
+
+    A folder comes after its files, as in a merge: a file with a later ctime counts as edited."""
     with tarfile.open(HERE / archive) as opened:
-        for member in (member for member in opened if not member.issym()):
+        for member in reversed([member for member in opened if not member.issym()]):
             path = folder / member.name
             for name, value in member.pax_headers.items():
                 if name.startswith(_ATTRIBUTE):
