@@ -15,13 +15,12 @@ from dataclasses import dataclass
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
 from strew.discovery.gossip.protocol import Holder
-from strew.limits.bounded import BoundedMap
 from strew.node.peers import Address
 from strew.protocol.messages import Action, Event, swarm_key_of
 from strew.protocol.publication import Admits, Publication
 
 PENDING_MAX = 64
-"""Publications kept. The oldest is dropped; the next announce names it again."""
+"""Publications kept. The lowest version is dropped; the next announce names it again."""
 
 PEERS_WITHIN_S = 5.0
 """After its turn to announce, a node that knows a publication from a tracker's stream waits this
@@ -100,7 +99,7 @@ class PendingPublications:
     """The publications that wait for a peer, by swarm key."""
 
     def __init__(self) -> None:
-        self._pending: BoundedMap[int, Pending] = BoundedMap(PENDING_MAX)
+        self._pending: dict[int, Pending] = {}
 
     def add(
         self, publication: Publication, holder: Address | None = None, due_s: float = math.inf
@@ -113,6 +112,10 @@ class PendingPublications:
                 known.holder, known.due_s = holder, due_s
             return
         self._pending[key] = Pending(publication, holder, due_s)
+        if len(self._pending) > PENDING_MAX:
+            del self._pending[
+                min(self._pending, key=lambda k: self._pending[k].publication.version)
+            ]
 
     def obtain_from(self, key: int, holder: Address) -> list[Action]:
         """Fetch a swarm's publication, if it is pending, from a peer that takes part."""
@@ -134,7 +137,7 @@ class PendingPublications:
 
     def keep_only(self, admits: Admits) -> None:
         """Drop publications that are no longer trusted, or no longer followed."""
-        self._pending.retain(lambda pending: admits(pending.publication))
+        self._pending = {key: it for key, it in self._pending.items() if admits(it.publication)}
 
     def remove(self, key: int) -> None:
         """Drop a publication that is being fetched already."""

@@ -17,6 +17,8 @@ from strew.agent.install.places import (
 from strew.agent.install.wanted import InstalledEarlier, Wanted
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
+from strew.protocol.envelope import envelope_of
+from strew.protocol.history import History, SavedHistory
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import Position
@@ -178,3 +180,31 @@ def test_only_folders_of_releases_are_removed_when_they_are_empty(tmp_path):
         (tmp_path / folder).mkdir(parents=True)
         remove_unused_folders(tmp_path / folder / "app")
     assert (tmp_path / "mine/old/1").exists() and not (tmp_path / "app").exists()
+
+
+@pytest.mark.parametrize("pushed", [[], [record_of("app:1", A, 1)]])
+async def test_a_staged_version_waits_although_nothing_was_activated(tmp_path, pushed):
+    history = History(staging=True)
+    for record in pushed:
+        history = history.activating(record.artifact, 1.0, "1")
+    names = index_of(*pushed, envelope_of(SavedHistory("app", history), 2, 1.0))
+    names.put(record_of("app:2", B, 3))
+    wanted, followed = Wanted(FlatPlaces(tmp_path, Owners(None))), FollowedNames(names, ("app:*",))
+    await wanted.update(followed, ())
+    assert list(wanted.by_place.values()) == pushed
+    names.put(record_of("app:current.canary", B, 4))
+    await wanted.update(followed, ())
+    assert list(wanted.by_place.values()) == pushed
+    names.put(active := record_of("app:current", B, 5))
+    await wanted.update(followed, ())
+    assert wanted.by_place == {"app": active}
+
+
+async def test_a_push_without_stage_ends_the_wait(tmp_path):
+    names = index_of(envelope_of(SavedHistory("app", History(staging=True)), 1, 1.0))
+    names.put(pushed := record_of("app:2", B, 2))
+    wanted, followed = Wanted(FlatPlaces(tmp_path, Owners(None))), FollowedNames(names, ("app:*",))
+    await wanted.update(followed, ())
+    names.put(envelope_of(SavedHistory("app", History()), 3, 1.0))
+    await wanted.update(followed, ())
+    assert wanted.by_place == {"app": pushed}

@@ -334,10 +334,25 @@ def test_many_publications_come_in_parts(board: Board) -> None:
     board.with_origin()
     published = [board.publish("app", tag=f"v{n}") for n in range(300)]
     first = board.announce(announce(2, follows=("app",)))
-    assert list(first.publications) == published[:256]
+    assert list(first.publications) == [*published[:255], published[-1]]
     assert first.interval_s == 5.0
     rest = board.announce(announce(2, follows=("app",), seen=first.seen))
-    assert list(rest.publications) == published[256:]
+    assert list(rest.publications) == published[255:]
+
+
+@pytest.mark.parametrize("unfollowed", [0, registry.SCAN_MAX])
+def test_each_part_has_the_current_versions_of_its_names(board: Board, unfollowed: int) -> None:
+    board.with_origin()
+    published = [board.publish("app", tag=f"1.{n}") for n in range(300)]
+    for number in range(unfollowed):
+        board.publish("app", tag=f"2.{number}")
+    latest = [board.publish("app", tag=tag) for tag in ("current", "1.staged")]
+    told, seen = set(), 0
+    while seen < latest[-1].version:
+        part = board.announce(announce(2, follows=("app:1.*", "app:current"), seen=seen))
+        assert list(part.publications[-2:]) == latest and part.seen > seen
+        told, seen = told.union(part.publications), part.seen
+    assert told == {*published, *latest}
 
 
 def test_progress_shows_rates_and_when_it_was_done(board: Board) -> None:

@@ -7,12 +7,15 @@ does not follow has no effect there, even if its files are there under another n
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable
 
+from strew.api.formats.current import current_of
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follows, name_of
+from strew.protocol.history import SavedHistory
 from strew.protocol.name_index import NameIndex, rank
-from strew.protocol.publication import Publication
+from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import (
     CURRENT,
     NOWHERE,
@@ -82,17 +85,28 @@ class FollowedNames:
 
     def released(self, records: Collection[Publication]) -> list[Publication]:
         """These records without the pointers of other waves, and without what was published after
-        the followed pointer that is in force on this machine. That is staged, or its own pointer is
-        about to come."""
+        the version that is current on this machine. That is staged, or its own pointer is about to
+        come."""
         names = {name_of(record.reference) for record in records}
-        pointers = self._followed(pointer for name in names for pointer in self.pointers(name))
-        active = active_versions(pointers, *self.position)
+        last = {name: self._last_released(name) for name in names}
         return [
             record
             for record in records
-            if rank(record) <= rank(active.get(name_of(record.reference), record))
+            if rank(record) <= last[name_of(record.reference)]
             and (not is_active_name(record.reference) or applies(record.reference, *self.position))
         ]
+
+    def _last_released(self, name: str) -> tuple[float, str]:
+        """The highest rank of the records of a NAME that may count on this machine."""
+        pointers = self.pointers(name)
+        if active := active_versions(self._followed(pointers), *self.position):
+            return rank(active[name])
+        saved = self._index.find(SavedHistory, name)
+        is_staged = saved is not None and saved.record.history.staging
+        if self.has(f"{name}:{CURRENT}") and (is_staged or not all(map(is_withdrawn, pointers))):
+            current = current_of(self._index, f"{name}:*", self.position)
+            return rank(current.record) if current is not None else (-math.inf, "")
+        return math.inf, ""
 
     def one_of_each_file(self, name: str) -> Iterable[Publication]:
         """A record for each file name that the versions of a NAME have."""

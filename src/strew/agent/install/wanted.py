@@ -15,6 +15,7 @@ from strew.agent.install.places import Places
 from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.announce.patterns import name_of
 from strew.logs import Logger
+from strew.protocol.envelope import is_history
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import Position, is_active_name
 
@@ -94,7 +95,8 @@ class Wanted:
             if record is not None and record.name and not is_withdrawn(record):
                 self._named[reference] = self._places.place_of(record)
                 due.add(self._named[reference])
-        for name in {name_of(r) for r in changed if is_active_name(r) and names.has(r)}:
+        deciding = (r for r in changed if (is_active_name(r) or is_history(r)) and names.has(r))
+        for name in set(map(name_of, deciding)):
             due.update(map(self._places.place_of, names.one_of_each_file(name)))  # may be held back
         if surplus != self._surplus:
             for artifact in set(surplus) ^ set(self._surplus):

@@ -215,6 +215,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     The node must announce again within `interval_s`, and is forgotten after `lease_s`.
     `publications` are those after the announced `seen` that the node follows, lowest version first.
+    If more are to come, the latest of each NAME among them are included, and come again later.
     `manifests` has their manifests, if small. `peers` has an entry for each wanted artifact and for
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
     of the node in the tracker's process and `date_s` its unix time; older trackers say neither.

@@ -216,6 +216,9 @@ class RegistryView(Protocol):
     def publication(self, reference: ReferenceText) -> Publication | None:
         """The newest record of a name. It can be a withdrawal."""
 
+    def names_of_file(self, name: str) -> list[Publication]:
+        """The names of the artifacts with this file name, lowest version first."""
+
     def publications_since(self, version: int, limit: int) -> list[Publication]:
         """The records of `positioned_since`."""
 

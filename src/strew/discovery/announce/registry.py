@@ -17,6 +17,8 @@ call. `now` is unix seconds of a clock that does not jump."""
 
 import random
 from collections.abc import Iterable
+from functools import cache, partial
+from itertools import islice
 
 import msgspec
 
@@ -31,7 +33,7 @@ from strew.discovery.announce.naming import (
     record,
     withdraw,
 )
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.peer_selection import SAMPLE, select_peers, share_of_reply
 from strew.discovery.announce.protocol import (
     INLINE_BYTES_IN_ALL,
@@ -63,7 +65,8 @@ from strew.discovery.announce.records import (
 )
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_withdrawn, rank
+from strew.protocol.releases import CURRENT
 
 FETCHING_INTERVAL_S = 10.0
 """Interval for a node that downloads. Lower: more recent progress; higher: less load. The rate
@@ -334,22 +337,38 @@ def _news_for(
     since = announce.seen if announce.seen <= last else 0
     if since == last:
         return (), last, False
-    news: list[Publication] = []
     held = {holding.artifact for holding in announce.holdings}
-    last_sent = since
-    scanned = view.positioned_since(since, SCAN_MAX)
-    for position, publication in scanned:
+
+    def is_news(publication: Publication) -> bool:
         is_past = publication.published_s < now - WITHDRAWAL_SENT_S
         if is_past and is_withdrawn(publication) and publication.artifact not in held:
-            continue
-        if announce.follows and follows(announce.follows, publication.reference):
-            if len(news) == PUBLICATIONS_MAX:
-                return tuple(news), last_sent, True
-            news.append(publication)
-            last_sent = position
-    if len(scanned) == SCAN_MAX:
-        return tuple(news), scanned[-1][0], True
-    return tuple(news), last, False
+            return False
+        return follows(announce.follows, publication.reference)
+
+    scanned = view.positioned_since(since, SCAN_MAX)
+    news = list(islice((each for each in scanned if is_news(each[1])), PUBLICATIONS_MAX + 1))
+    if len(news) <= PUBLICATIONS_MAX and len(scanned) < SCAN_MAX:
+        return tuple(publication for _, publication in news), last, False
+    page: set[Publication] = set()
+    latest = cache(partial(_latest_of, announce, view))
+    for position, publication in news:
+        more = {publication, *latest(name_of(publication.reference), publication.name)} - page
+        if len(page) + len(more) > PUBLICATIONS_MAX:
+            break
+        page |= more
+        since = position
+    else:
+        since = scanned[-1][0]
+    return tuple(sorted(page, key=rank)), since, True
+
+
+def _latest_of(announce: Announce, view: RegistryView, name: str, file: str) -> list[Publication]:
+    """The followed records that decide which version of a file a node installs. Each part of the
+    names has them, because the node would otherwise install the last version of that part."""
+    versions = (r for r in reversed(view.names_of_file(file)) if name_of(r.reference) == name)
+    last = next((r for r in versions if follows(announce.follows, r.reference)), None)
+    found = filter(None, (last, view.publication(f"{name}:{CURRENT}")))
+    return [record for record in found if follows(announce.follows, record.reference)]
 
 
 def is_fetching(announce: Announce) -> bool:

@@ -45,6 +45,7 @@ from strew.discovery.gossip.protocol import (
     Entries,
     ExchangeMessage,
     Member,
+    Named,
     Rumour,
     Summary,
     encoded_bytes,
@@ -370,7 +371,7 @@ class TableSync:
         send: list[Rumour] = []
         names, wanted = self._names.digests.compare(theirs.names)
         members, unknown = _compare(self._members(), theirs.members)
-        send += names
+        send += _newest_first(names)
         wanted += unknown
         if not self._membership.is_full:
             held, unknown = self._holdings.digests.compare(theirs.holdings)
@@ -389,7 +390,7 @@ class TableSync:
         if not wanted:
             return Entries(self._membership.me)
         found: Iterable[Rumour] = chain(
-            self._names.digests.find(wanted),
+            _newest_first(self._names.digests.find(wanted)),
             (member for member in self._members() if member_digest(member)[1] in wanted),
             self._holdings.digests.find(wanted),
         )
@@ -398,6 +399,12 @@ class TableSync:
     def _members(self) -> Iterator[Member]:
         yield self._membership.me
         yield from self._membership.table.values()
+
+
+def _newest_first(names: Iterable[Named]) -> list[Named]:
+    """The other node acts on the first names before it has the rest. In any other order it would
+    install an old version for a moment."""
+    return sorted(names, key=lambda named: named.publication.version, reverse=True)
 
 
 def _unequal(ours: tuple[int, ...], theirs: tuple[int, ...]) -> set[int]:

@@ -628,6 +628,9 @@ class Gossip:
             self._update_sender(sender, (host, port), now)
         if sender.id in membership.strangers and (host, port) == (sender.host, sender.port):
             membership.meet(sender.id)
+        if not self._schedule.joined and self._schedule.awaits((host, port)):
+            # A seed that was alone still has old names to tell. Its exchange brings them in order.
+            rumours = tuple(rumour for rumour in rumours if type(rumour) is not Named)
         match message:
             case Tidings(rumours=[Held() as held]) if held.id == sender.id:
                 self._rumour_handler.apply_held(held, all_know=True)

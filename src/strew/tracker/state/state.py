@@ -133,6 +133,9 @@ class MemoryState:
     def names_of(self, artifact: ArtifactId) -> list[Publication]:
         return self.names.of_artifact(artifact)
 
+    def names_of_file(self, name: str) -> list[Publication]:
+        return self.names.of_file(name)
+
     def last_version(self) -> int:
         return self._last_version
 
