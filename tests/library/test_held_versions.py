@@ -94,6 +94,22 @@ def test_a_download_is_found_again_only_while_it_is_unchanged(machine, edit):
     assert downloaded_file(data, manifest, file) is None
 
 
+@pytest.mark.parametrize("content", [b"weights", b"WEIGHTS"])
+def test_a_file_with_a_new_hard_link_is_judged_by_its_content(machine, content):
+    manifest, path = machine.install(), machine.target / "sub/file"
+    before, marked_ns = path.stat(), mark_at(str(machine.target)).changed_ns
+    os.link(path, machine.folder / "backup")
+    while True:  # the kernel's clock is coarse
+        path.write_bytes(content)
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        if path.stat().st_ctime_ns > marked_ns:
+            break
+    file = manifest.find("sub/file")
+    assert downloaded_file(machine.data, manifest, file) is None
+    found = downloaded_file(machine.data, manifest, file, may_read=True)
+    assert (found is not None) == (content == b"weights")
+
+
 @pytest.mark.parametrize("is_tree", [False, True])
 def test_the_next_version_at_a_place_ends_the_record_of_the_one_before(machine, is_tree):
     old = machine.install(is_tree=is_tree)

@@ -11,7 +11,7 @@ import threading
 from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Never
 
 from strew import clocks
@@ -197,12 +197,14 @@ async def find_on_disk(located: Located, entry_index: int) -> OnDisk | None:
     """Where a regular file is on this machine, unchanged since it was verified. Only the fleet key
     can check what a node says of that."""
     manifest, access = located.manifest, located.access
-    downloaded = await in_thread(downloaded_file, access.settings.data, manifest, entry_index)
-    if downloaded is not None or access.key is None:
-        return downloaded
-    nodes = access.own_nodes() or dict.fromkeys(filter(is_local, await located.reader().holders()))
-    path = manifest.entries[entry_index].path
-    return await place_at(map(located.client, nodes), access.key, manifest.id, path)
+    downloaded = partial(downloaded_file, access.settings.data, manifest, entry_index)
+    if (found := await in_thread(downloaded)) is None and access.key is not None:
+        nodes = access.own_nodes() or dict.fromkeys(
+            filter(is_local, await located.reader().holders())
+        )
+        path = manifest.entries[entry_index].path
+        found = await place_at(map(located.client, nodes), access.key, manifest.id, path)
+    return found or await in_thread(partial(downloaded, may_read=True))
 
 
 class FileReading:

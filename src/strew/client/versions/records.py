@@ -10,7 +10,7 @@ import os
 import shutil
 import stat
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import lru_cache
 from pathlib import Path
 
@@ -112,19 +112,32 @@ def remembered_whole(data: Path | None, excerpt: ArtifactId) -> bytes | None:
     return None
 
 
-def downloaded_file(data: Path | None, manifest: Manifest, entry_index: int) -> OnDisk | None:
-    """A file of an earlier download, if nobody has replaced or changed it since."""
+def downloaded_file(
+    data: Path | None, manifest: Manifest, entry_index: int, *, may_read: bool = False
+) -> OnDisk | None:
+    """A file of an earlier download, if nobody has replaced or changed it since. A later ctime may
+    come from an edit whose time was set back, or from a hard link: only the content tells."""
     inside = manifest.entries[entry_index].path if manifest.is_tree else ""
     for folder in _folders_of(data, manifest.id):
         for root, mark in _marks(folder):
             path = os.path.join(root, inside) if inside else root
             with suppress(OSError):
                 status = os.lstat(path)
-                # the ctime shows an edit whose time was set back, but also strew's own hard links
-                is_untouched = status.st_ctime_ns <= mark.changed_ns or status.st_nlink > 1
-                if stat.S_ISREG(status.st_mode) and mark.has_file(inside, status) and is_untouched:
+                if not (stat.S_ISREG(status.st_mode) and mark.has_file(inside, status)):
+                    continue
+                if status.st_ctime_ns <= mark.changed_ns or (
+                    may_read and _has_content(root, mark, manifest, inside)
+                ):
                     return OnDisk(path, signature_of(status))
     return None
+
+
+def _has_content(root: str, mark: Mark, manifest: Manifest, path: str) -> bool:
+    from strew.store.merge.installed import InstalledContent
+    from strew.store.merge.tree import Tree
+
+    with closing(Tree(root, is_tree=manifest.is_tree)) as files:
+        return bool(InstalledContent(files, mark, manifest).has(path))
 
 
 def is_downloaded(
