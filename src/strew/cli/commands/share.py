@@ -6,7 +6,6 @@ from typing import Annotated
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, RateFlags, configuration
-from strew.cli.inputs.parameters import Parameter
 from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, end_with_terminal, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
@@ -25,9 +24,6 @@ app = command_app(
     "can see it for a moment.",
 )
 
-_KEEP_OWNERS = Parameter(name="--keep-owners", show=False, negative="")
-"""A hidden flag that was released, and has never done anything here."""
-
 
 @app.default
 async def share(
@@ -35,7 +31,6 @@ async def share(
     /,
     *,
     how: ShareFlags = AS_IT_IS,
-    keep_owners: Annotated[bool, _KEEP_OWNERS] = False,
     rates: RateFlags = RateFlags(),
     client: ClientFlags = ClientFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -43,8 +38,6 @@ async def share(
 ) -> int:
     """Share the source, and print its ticket."""
     request = how.share(source)
-    if keep_owners:
-        out.warn("--keep-owners does nothing: 'strew get' sets no owners ('strew cp' does)")
     if idle := how.idle_for(source):
         out.warn(f"not used for this kind of source: {', '.join(idle)}")
     found = configuration("client", file, client, rates, transfers=True)
