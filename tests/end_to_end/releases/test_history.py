@@ -174,6 +174,21 @@ def test_the_publisher_signs_the_history_and_a_limited_token_does_not(tmp_path: 
 
 
 @pytest.mark.guard("false success")
+def test_a_rollback_and_a_first_staging_need_the_history(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        machine = fleet.node("one", *SIDE_BY_SIDE)
+        fleet.knows("one")
+        made = wait_for(fleet, "token", "new", "--role", "publish", "--scope", "app:[0-9cp]*")[1]
+        limited = ("--token", made["token"])
+        assert push(fleet, "0", "0", "--stage", *limited) == 6
+        assert not fleet.api.json("names")
+        assert push(fleet, "1", "1") == push(fleet, "2", "2") == 0
+        code, error = wait_for(fleet, "rollback", "app", *limited)
+        assert code == 6 and "'app:*'" in error["hint"], error
+        assert active(machine) == "2" and roll_back(fleet) == "app:1"
+
+
+@pytest.mark.guard("false success")
 def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         fleet.start(

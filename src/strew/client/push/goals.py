@@ -18,7 +18,7 @@ from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
-from strew.errors import DeniedError, UnavailableError
+from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.protocol.history import History
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_active_name
@@ -134,9 +134,16 @@ class StagingGoal(PushGoal):
     async def before_name(
         self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
     ) -> None:
-        """Save the history, which says from now on that versions are staged."""
-        to, change = self._to, partial(replace, staging=True)
-        await save_history(tracker, to.name.name, change, to.signatory, to.out)
+        """Save the history, which says from now on that versions are staged. Without
+        NAME:current nothing else keeps followers from the version."""
+        to, change, needed_for = self._to, partial(replace, staging=True), ""
+        try:
+            await tracker.resolve(Name(to.name.name, CURRENT))
+        except NotFoundError:
+            needed_for = "--stage"
+        await save_history(
+            tracker, to.name.name, change, to.signatory, to.out, needed_for=needed_for
+        )
 
     async def swarm_report(self, tracker: NodeClient, artifact: ArtifactId) -> SwarmReport:
         """Ask for a report without hooks: an earlier activation may have run them on the files."""

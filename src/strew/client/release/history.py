@@ -121,11 +121,13 @@ async def save_history(
     signatory: Signatory | None,
     out: Listener,
     next_build: tuple[str, str] | None = None,
+    *,
+    needed_for: str = "",
 ) -> None:
     """Save the history of a NAME as it is now, with a change, which is made again if another
     command has saved it meanwhile. `next_build` is the artifact and the tag that the next pointer
     will mean. A process of an earlier release saves nothing, or no tags. Raises
-    UnavailableError."""
+    UnavailableError, and DeniedError if the change is `needed_for` something and is refused."""
 
     async def attempt() -> None:
         report = await _caught_up(client, name, out)
@@ -143,6 +145,11 @@ async def save_history(
     except NotFoundError:
         return  # `read_history` says so when the history is needed
     except DeniedError as error:  # the token or key is limited to some tags
+        if needed_for:
+            raise DeniedError(
+                f"nothing was changed, as {needed_for} must save the history: {error.message}",
+                hint=f"use a token or key for '{name}:*'",
+            ) from None
         out.warn(f"the history of {name} is not saved: {error}")
 
 

@@ -156,9 +156,11 @@ class Pointing:
         if not is_evident or is_repeated or (left is not None and left.leaving):
             await self._save_with_mark(lambda now: now, out)
 
-    async def _save_with_mark(self, change: Change, out: Listener) -> None:
+    async def _save_with_mark(self, change: Change, out: Listener, needed_for: str = "") -> None:
         build = self.build if self._version else None
-        await save_history(self.client, self._name, change, self._signatory, out, build)
+        await save_history(
+            self.client, self._name, change, self._signatory, out, build, needed_for=needed_for
+        )
 
     async def roll_back(
         self, left: Activation, known: Pointers, state: NameState, out: Listener, *, failed: bool
@@ -168,8 +170,8 @@ class Pointing:
         def change(now: History) -> History:
             return now.leaving(*left.build, failed=failed)
 
-        if state.number is not None:
-            await self._save_with_mark(change, out)
+        if state.number is not None:  # a failed rollout is undone in any case
+            await self._save_with_mark(change, out, "" if failed else "a rollback")
         return await self._point_all(known, out, state._replace(history=change(state.history)))
 
     async def save_activation(self, before: History, out: Listener) -> None:
