@@ -107,7 +107,8 @@ def test_a_file_with_a_new_hard_link_is_judged_by_its_content(machine, content):
     file = manifest.find("sub/file")
     assert downloaded_file(machine.data, manifest, file) is None
     found = downloaded_file(machine.data, manifest, file, may_read=True)
-    assert (found is not None) == (content == b"weights")
+    is_there = is_downloaded(machine.data, manifest, machine.target, may_read=True)
+    assert (found is not None) == is_there == (content == b"weights")
 
 
 @pytest.mark.parametrize("is_tree", [False, True])

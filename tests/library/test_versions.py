@@ -75,6 +75,20 @@ def test_an_edit_that_keeps_size_and_time_is_not_taken_for_the_download(far: Pat
 
 
 @pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_an_edit_that_keeps_size_and_time_is_not_held_again(far: Path) -> None:
+    with strew.wait_for("model:1") as first:
+        path = first / "w.bin"
+        before = path.stat()
+        while path.stat().st_ctime_ns <= path.parent.stat().st_ctime_ns:
+            with path.open("r+b") as edited:
+                edited.write(b"edit")
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        with strew.wait_for("model:1") as second:
+            assert (second / "w.bin").read_bytes() == WEIGHTS
+
+
+@pytest.mark.slow
 def test_list_and_remove(fleet: Fleet, here: Path) -> None:
     pushed = [publish(f"strew://{fleet.at}/ckpt:{step}", step) for step in (9, 10)]
     listed = strew.list("ckpt")

@@ -23,7 +23,12 @@ from strew.client.get.request import Get
 from strew.client.machine.local_nodes import OnDisk, place_at
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.versions.finding import find_manifest, patiently
-from strew.client.versions.records import is_downloaded, remember_download, remember_name
+from strew.client.versions.records import (
+    is_downloaded,
+    is_unchanged,
+    remember_download,
+    remember_name,
+)
 from strew.content.manifest import Manifest
 from strew.content.reference import Reference
 from strew.discovery.announce.patterns import follows, name_of
@@ -102,7 +107,7 @@ async def _fill(
     """Put a version at its held path. If the files of a node cannot be linked, they are not
     copied, as they may be too large for the data folder: their path is returned then."""
     settings = access.settings
-    is_there = partial(is_downloaded, settings.data, manifest, held.root)
+    is_there = partial(is_downloaded, settings.data, manifest, held.root, may_read=True)
     if await in_thread(is_there):
         return None
     installed = await _at_follower(found, access, out)
@@ -110,7 +115,7 @@ async def _fill(
         if await in_thread(is_there):
             return None
         try:
-            is_linked = installed is not None and await in_thread(_link, held, installed)
+            is_linked = installed is not None and await in_thread(_link, held, manifest, installed)
         except OSError as error:
             assert installed is not None
             out.warn(
@@ -124,7 +129,7 @@ async def _fill(
     return None
 
 
-def _link(held: HeldVersion, installed: OnDisk) -> bool:
+def _link(held: HeldVersion, manifest: Manifest, installed: OnDisk) -> bool:
     """Link the installed files to the held path. Returns False if the files were edited or
     replaced. Raises OSError if they cannot be linked."""
     mark = mark_at(installed.path)
@@ -132,7 +137,8 @@ def _link(held: HeldVersion, installed: OnDisk) -> bool:
         return False
     if mark is None:
         raise PermissionError(0, "its mark cannot be read")
-    return held.link(installed.path, mark, may_copy=False)
+    is_intact = is_unchanged(manifest, installed.path, mark, may_read=True)
+    return is_intact and held.link(installed.path, mark, may_copy=False)
 
 
 async def _download(held: HeldVersion, found: Found, settings: Settings, out: Listener) -> None:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from strew.client.machine.state_folder import nearest_folder, state_folder
-from strew.client.versions.records import is_unchanged
+from strew.client.versions.records import touched_files
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.manifest import Manifest
 from strew.settings.settings import Settings
@@ -78,7 +78,8 @@ class HeldVersion:
 
     def link(self, source: str, mark: Mark, *, may_copy: bool) -> bool:
         """Link the files of an installed version, or copy them if that fails and it `may_copy`.
-        False if they are not as its mark has them. Raises OSError if they cannot be linked."""
+        The caller has just found them unedited. False if they no longer fit its mark. Raises
+        OSError if they cannot be linked."""
         manifest, new = self._manifest, Path(f"{self._folder}.new")
         root = new / manifest.root.path
         shutil.rmtree(new, ignore_errors=True)
@@ -86,11 +87,11 @@ class HeldVersion:
             (root if manifest.is_tree else new).mkdir(parents=True)
             with suppress(FileNotFoundError):  # the check below fails then
                 link_entries(manifest, source, str(root), _link_or_copy if may_copy else os.link)
-            if not is_unchanged(manifest, source if may_copy else str(root), mark):
+            if touched_files(manifest, source if may_copy else str(root), mark) is None:
                 return False
             with folder_of(str(root)) as (folder_fd, name):
-                if Mark.read(folder_fd, name, name) is None:
-                    mark.write(folder_fd, name, name)
+                if Mark.read(folder_fd, name, name) is None:  # the links have changed the ctimes
+                    mark.write_checked(folder_fd, name, name)
             shutil.rmtree(self._folder, ignore_errors=True)
             new.rename(self._folder)
         finally:

@@ -101,7 +101,7 @@ async def recorded_at(
 ) -> Downloaded | None:
     """Return the result of an earlier download whose files are unchanged."""
     if target is None or not await in_thread(
-        is_downloaded, data, manifest, target, checks_ctimes=not is_private
+        is_downloaded, data, manifest, target, may_read=is_private
     ):
         return None
     return Downloaded.already_at(installed_path(target), manifest)

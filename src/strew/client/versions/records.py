@@ -115,8 +115,8 @@ def remembered_whole(data: Path | None, excerpt: ArtifactId) -> bytes | None:
 def downloaded_file(
     data: Path | None, manifest: Manifest, entry_index: int, *, may_read: bool = False
 ) -> OnDisk | None:
-    """A file of an earlier download, if nobody has replaced or changed it since. A later ctime may
-    come from an edit whose time was set back, or from a hard link: only the content tells."""
+    """A file of an earlier download, if nobody has replaced or changed it since. For `may_read` see
+    `is_unchanged`."""
     inside = manifest.entries[entry_index].path if manifest.is_tree else ""
     for folder in _folders_of(data, manifest.id):
         for root, mark in _marks(folder):
@@ -125,29 +125,20 @@ def downloaded_file(
                 status = os.lstat(path)
                 if not (stat.S_ISREG(status.st_mode) and mark.has_file(inside, status)):
                     continue
-                if status.st_ctime_ns <= mark.changed_ns or (
-                    may_read and _has_content(root, mark, manifest, inside)
-                ):
+                is_quiet = status.st_ctime_ns <= mark.changed_ns
+                if is_quiet or (may_read and _have_content(manifest, root, mark, [inside])):
                     return OnDisk(path, signature_of(status))
     return None
 
 
-def _has_content(root: str, mark: Mark, manifest: Manifest, path: str) -> bool:
-    from strew.store.merge.installed import InstalledContent
-    from strew.store.merge.tree import Tree
-
-    with closing(Tree(root, is_tree=manifest.is_tree)) as files:
-        return bool(InstalledContent(files, mark, manifest).has(path))
-
-
 def is_downloaded(
-    data: Path | None, manifest: Manifest, target: Path, *, checks_ctimes: bool = False
+    data: Path | None, manifest: Manifest, target: Path, *, may_read: bool = False
 ) -> bool:
-    """Whether an earlier download is at a target, complete and unchanged. No file is read. The
-    ctimes show an edit whose time was set back, but also each new hard link."""
+    """Whether an earlier download is at a target, complete and unchanged. For `may_read` see
+    `is_unchanged`."""
     root = installed_path(target)
     return any(
-        is_unchanged(manifest, root, mark, checks_ctimes=checks_ctimes)
+        is_unchanged(manifest, root, mark, may_read=may_read)
         for folder in _folders_of(data, manifest.id)
         for _, mark in _marks(folder, root)
     )
@@ -159,8 +150,22 @@ def installed_path(target: Path) -> str:
     return os.path.join(os.path.realpath(target.parent), target.name)
 
 
-def is_unchanged(manifest: Manifest, root: str, mark: Mark, *, checks_ctimes: bool = False) -> bool:
-    """Whether all entries of an artifact are below a path as its mark has them."""
+def is_unchanged(manifest: Manifest, root: str, mark: Mark, *, may_read: bool = False) -> bool:
+    """Whether all entries of an artifact are below a path as its mark has them. A later ctime comes
+    from an edit whose time was set back, or from a hard link. Such a file counts as changed, unless
+    this `may_read` it and finds its content."""
+    touched = touched_files(manifest, root, mark)
+    if not touched or not may_read:
+        return touched == []
+    with suppress(OSError):
+        return _have_content(manifest, root, mark, touched)
+    return False
+
+
+def touched_files(manifest: Manifest, root: str, mark: Mark) -> list[str] | None:
+    """The files of an artifact below a path whose ctime is later than the mark's. None if an entry
+    does not fit the mark at all."""
+    touched = []
     try:
         for entry in manifest.entries:
             inside = entry.path if manifest.is_tree else ""
@@ -172,12 +177,21 @@ def is_unchanged(manifest: Manifest, root: str, mark: Mark, *, checks_ctimes: bo
                 is_same = os.readlink(path) == entry.target
             else:
                 is_same = stat.S_ISREG(status.st_mode) and mark.has_file(inside, status)
-                is_same &= not checks_ctimes or status.st_ctime_ns <= mark.changed_ns
+                if entry.kind == "file" and status.st_ctime_ns > mark.changed_ns:
+                    touched.append(inside)
             if not is_same:
-                return False
+                return None
     except OSError:
-        return False
-    return True
+        return None
+    return touched
+
+
+def _have_content(manifest: Manifest, root: str, mark: Mark, paths: list[str]) -> bool:
+    from strew.store.merge.installed import InstalledContent
+    from strew.store.merge.tree import Tree
+
+    with closing(Tree(root, is_tree=manifest.is_tree)) as files:
+        return all(map(InstalledContent(files, mark, manifest).has, paths))
 
 
 def _homes(data: Path | None) -> list[Path]:

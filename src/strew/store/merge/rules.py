@@ -49,7 +49,7 @@ class MergeRules:
     """Paths of the files that a program is still writing at the source; see `hold_back`."""
     owners: Owners = "none"
     is_private: bool = False
-    """Whether the target is in strew's data folder, where only its own links change a ctime."""
+    """Whether the target is in strew's data folder, where its own links change the ctimes."""
     is_archive: bool = False
     """Whether `rsync -a` is the judge: only what that leaves on the host is kept aside."""
     only_over: str | None = None
