@@ -140,13 +140,39 @@ def test_a_damaged_release_is_not_activated_before_its_repair(
         (release / "lib").unlink()
     else:
         (release / "lib").write_text("x")
-    assert "strew verify --repair" in ends(fleet, command, 8).err
+    repair = f"verify --repair {release} --data {machine.data}"
+    assert f"strew {repair}"[:150] in ends(fleet, command, 8).err
     assert (current / "v").read_text() == "2"
-    ends(fleet, f"verify --repair {release} --data {machine.data}")
+    ends(fleet, repair)
     ends(fleet, command)
     assert [(current / file).read_text() for file in ("v", "lib", "added")] == [tag, tag, "mine"]
     kept = [path.read_text() for path in machine.into.rglob("*before-strew*/**/lib")]
     assert kept == ["x"] * (harm == "edited")
+
+
+@pytest.mark.parametrize("tag", ["1", "2"])
+@pytest.mark.parametrize("layout", ["releases", "flat", "flat with a pointer"])
+def test_a_push_of_the_installed_files_fails_until_they_are_repaired(
+    fleet: Fleet, layout: str, tag: str
+) -> None:
+    runs = fleet.folder / "runs"
+    machine = fleet.node("one", "--layout", layout.split()[0], "--run", f"echo $STREW_TAG >>{runs}")
+    fleet.knows("one")
+    (fleet.folder / "build").mkdir()
+    (fleet.folder / "build/lib").write_text("whole")
+    ends(fleet, "push build app:1 --wait")
+    if "pointer" in layout:
+        ends(fleet, "activate app:1")
+    installed = machine.into / ("app/current" if layout == "releases" else "build")
+    (installed / "added").write_text("mine")
+    ends(fleet, "push build app:1 --wait")
+    (installed / "lib").write_text("x")
+    assert "strew verify --repair" in ends(fleet, f"push build app:{tag} --wait", 8).err
+    assert runs.read_text().split() == ["1"]
+    ends(fleet, f"verify --repair {installed} --data {machine.data}")
+    ends(fleet, f"push build app:{tag} --wait")
+    assert (installed / "lib").read_text() == "whole"
+    assert runs.read_text().split() == sorted({"1", tag})
 
 
 @pytest.mark.parametrize("source", ["build", "build --times keep", "build/v"])

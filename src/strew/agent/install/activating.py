@@ -2,8 +2,8 @@
 
 The link is replaced by one rename, whatever the size of the version. A version that is still being
 downloaded is activated once it is complete; until then the one before stays active. The same
-holds for a version whose files were deleted or edited here, which is reported as failed. The node
-does not repair it, because that would move a program's own data aside.
+holds for a version whose files were deleted or edited here, which is reported as failed. So is
+an active version with such files when it is pushed again.
 
 After a restart the names become known one after the other. So a link is not moved by a pointer that
 is older than the one that set it, unless that one is known to be withdrawn.
@@ -14,25 +14,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shlex
 from collections.abc import Container, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import NamedTuple
 
 from strew import clocks
 from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.driver import Driver
+from strew.agent.install.damage import DamageCheck
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import installed_tag, release_folder
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
-from strew.content.paths import printable
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.places import CURRENT_LINK, nesting_of
-from strew.errors import ConfigurationError, DiskError, IntegrityError, NotFoundError, StrewError
+from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
@@ -41,6 +39,7 @@ from strew.protocol.releases import (
     active_versions,
     applies,
     is_active_name,
+    is_pointer,
     number_of,
 )
 from strew.security.trust.policy import Floor
@@ -49,19 +48,7 @@ from strew.store.system.folders import OPEN_FOLDER
 from strew.store.system.posix import disk_error, sync_folder
 from strew.tasks import in_thread
 
-RECHECK_RATIO = 20
-"""A damaged version is checked again after this many times as long as its last check took. Lower:
-it is activated sooner after a repair, but a large edited file keeps the disk busy."""
-
 _log = Logger(__name__)
-
-
-class _Damage(NamedTuple):
-    """Why the version of a record is not activated, and when to check its files again."""
-
-    record: Publication
-    reason: str
-    recheck_s: float
 
 
 class Activator:
@@ -76,6 +63,7 @@ class Activator:
         artifacts: Artifacts,
         trusting: Trusting,
         hooks: Hooks,
+        damage: DamageCheck,
     ) -> None:
         self._into = into
         self._wave, self._number = hooks.deployment.wave, number_of(peer)
@@ -84,6 +72,7 @@ class Activator:
         self._artifacts = artifacts
         self._trusting = trusting
         self._hooks = hooks
+        self._damage = damage
         self._names: FollowedNames | None = None
         self._revision: int | None = None
         """The revision of the names at the last `update`."""
@@ -98,8 +87,6 @@ class Activator:
         self._linked: dict[str, ArtifactId] = {}
         self._refused: dict[str, str] = {}
         """By NAME, why its version cannot be activated, as it was logged."""
-        self._damage: dict[str, _Damage] = {}
-        """By NAME, the result of the last check of its files, if they were damaged."""
         self._locks: dict[str, asyncio.Lock] = {}
 
     def apply(self, wave: str, names: FollowedNames) -> None:
@@ -122,7 +109,8 @@ class Activator:
         known = self._active.get(name)
         if known is None or rank(known) < rank(record):
             self._active[name] = record
-            if self._linked.get(name) == record.artifact:
+            is_linked = self._linked.get(name) == record.artifact
+            if is_linked and not self._is_pushed_again(name, record):
                 self._hooks.pushed(name, record)
             self._driver.spawn(self._activate(name))
 
@@ -194,6 +182,8 @@ class Activator:
                 if path is None:
                     return
                 if is_linked:
+                    if self._done.get(name) != record and self._is_pushed_again(name, record):
+                        await self._damage.require_intact(name, record)
                     with contextlib.suppress(DiskError):  # the link is right all the same
                         await self._trusting.begin([record], now_s)
                 elif await self._is_outdated(name, record):
@@ -202,7 +192,7 @@ class Activator:
                     refusal = self._trusting.trust.refusal(record)
                     if refusal is None and self._trusting.expiry(record, now_s) is None:
                         if self._linked.get(name) != artifact:  # else only its link is restored
-                            await self._require_intact(name, record, path)
+                            await self._damage.require_intact(name, record)
                             if self._active.get(name) != record:
                                 return  # another version was activated during the check
                         await in_thread(self._link, name, path)
@@ -226,22 +216,12 @@ class Activator:
             version = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
 
-    async def _require_intact(self, name: str, record: Publication, path: Path) -> None:
-        """Raises IntegrityError if files of the version at `path` were deleted or edited."""
-        known, begun_s = self._damage.pop(name, None), self._driver.now()
-        if known is None or known.record != record or begun_s >= known.recheck_s:
-            damaged = await in_thread(self._store.damaged, record.artifact)
-            if not damaged:
-                return
-            others = f" and {len(damaged) - 1} more" if len(damaged) > 1 else ""
-            reason = printable(  # the remedy comes first, because a report cuts off long texts
-                f"its files were changed on this machine, run there: strew verify --repair "
-                f"{shlex.quote(str(path))} (deleted or edited: {damaged[0]}{others})"
-            )
-            now = self._driver.now()
-            known = _Damage(record, reason, now + RECHECK_RATIO * (now - begun_s))
-        self._damage[name] = known
-        raise IntegrityError(known.reason)
+    def _is_pushed_again(self, name: str, pointer: Publication) -> bool:
+        """Whether the linked files of a NAME were pushed again since their activation."""
+        assert self._names is not None
+        alike = self._names.with_all_tags().alike(pointer)
+        versions = (record for record in alike if not is_pointer(record.reference))
+        return any(self._hooks.is_pushed_again(name, record) for record in versions)
 
     def _is_followed(self, record: Publication) -> bool:
         return self._names is not None and self._names.activates(record)

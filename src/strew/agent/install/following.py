@@ -29,6 +29,7 @@ from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.activating import Activator
+from strew.agent.install.damage import DamageCheck
 from strew.agent.install.early_downloads import EarlyDownloads
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
@@ -91,6 +92,7 @@ class Follower:
         owners: Owners,
         activator: Activator | None,
         hooks: Hooks,
+        damage: DamageCheck,
         driver: Driver,
         store: DiskStore,
         swarms: Swarms,
@@ -107,6 +109,7 @@ class Follower:
         self._owners = owners
         self._activator = activator
         self._hooks = hooks
+        self._damage = damage
         self._driver = driver
         self._store = store
         self._swarms = swarms
@@ -156,6 +159,8 @@ class Follower:
         come for them."""
         self._damaged: set[ArtifactId] = set()
         """Artifacts in the folder that lost chunks by a disk fault."""
+        self._unchecked: dict[str, Publication] = {}
+        """By file name, a later push of the installed files, until they are found intact."""
         self._informed_s = driver.now() + INFORMED_WITHIN_S
         self._has_earlier = False
         """Whether the versions that an earlier process put in place have been read."""
@@ -199,10 +204,14 @@ class Follower:
         record = obtain.publication
         self._names.add(record)
         if self._activator is None:
-            if not is_pointer(record.reference):
+            if is_pointer(record.reference):
+                if is_active_name(record.reference) and record.name not in self._unchecked:
+                    self._hooks.activated(record.name, record)
+            elif self._hooks.is_pushed_again(record.name, record):
+                self._unchecked[record.name] = record
+                self._open.add(record.name)
+            else:
                 self._hooks.pushed(record.name, record)
-            elif is_active_name(record.reference):
-                self._hooks.activated(record.name, record)
         elif is_pointer(record.reference):
             self._activator.on_name(record, self._followed())
             if record.artifact in self._swarms:
@@ -437,6 +446,8 @@ class Follower:
                 self._since_s[publication.artifact] = -math.inf
             elif publication.artifact in placed and publication.artifact in self._artifacts.running:
                 continue  # it is looked at again when that transfer has ended
+            elif publication.artifact in placed and not await self._is_intact(place, publication):
+                continue
             elif publication.artifact in placed and await self._report_placed(publication):
                 if is_settled:
                     self._open.discard(place)
@@ -444,6 +455,21 @@ class Follower:
             missing.append(publication)
         self._forget_reported({publication.artifact for publication in missing})
         return missing
+
+    async def _is_intact(self, place: str, wanted: Publication) -> bool:
+        """Check the files at a place if they were pushed again, and report it if they fail."""
+        while (pushed := self._unchecked.get(place)) is not None:
+            if pushed.artifact == wanted.artifact:
+                try:
+                    await self._damage.require_intact(place, pushed)
+                except StrewError as error:
+                    newest = max(pushed, wanted, key=rank)
+                    self._hooks.refused(place, parse_name(pushed.reference), newest, str(error))
+                    return False
+                self._hooks.pushed(place, pushed, urgent=True)
+            if self._unchecked[place] is pushed:  # else another push has come during the check
+                del self._unchecked[place]
+        return True
 
     def _earlier(self) -> dict[str, InstalledEarlier]:
         """What was put in place before a restart, by file name. To be called in a thread."""

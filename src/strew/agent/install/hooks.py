@@ -328,7 +328,17 @@ class Hooks:
             if meant != before and (before.is_in_doubt or not before.tag or not meant.is_in_doubt):
                 self.installed(place, name, record, path, pushed=pushed, urgent=True)
 
-    def pushed(self, place: str, record: Publication) -> None:
+    def is_pushed_again(self, place: str, version: Publication) -> bool:
+        """Whether the record of a version is a later push of the files that a place has."""
+        installed = self._installed.get(place)
+        return (
+            installed is not None
+            and installed.artifact == version.artifact
+            and installed.pushed.version < version.version
+            and installed.pushed.published_s < version.published_s
+        )
+
+    def pushed(self, place: str, record: Publication, *, urgent: bool = False) -> None:
         """Handle a name that was published. If its version is in place already and its hook has
         failed, the hook runs again. If the files are there under another NAME, the hook of the
         published NAME runs."""
@@ -344,7 +354,7 @@ class Hooks:
                 return  # a later name has the place
             if name.name != name_of(record.reference):
                 name = parse_name(record.reference)
-            self.installed(place, name, newest, installed.path, pushed=record)
+            self.installed(place, name, newest, installed.path, pushed=record, urgent=urgent)
 
     def activated(self, place: str, pointer: Publication) -> None:
         """Handle a published pointer on a machine with the layout `flat`. The first pointer after a

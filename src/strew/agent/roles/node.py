@@ -11,6 +11,7 @@ from strew.agent.artifacts.retention.pod_use import OwnPods
 from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.install.activating import Activator
+from strew.agent.install.damage import DamageCheck
 from strew.agent.install.following import Follower
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.owners import Owners
@@ -85,10 +86,12 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
     into = (core.settings.into or core.settings.data_folder / "files").absolute()
     owners = Owners(core.settings.data)
     places: Places = FlatPlaces(into, owners)
-    activator = None
+    activator, damage = None, DamageCheck(store, core.settings.data_folder, driver.now)
     if core.settings.layout == "releases":
         places = VersionPlaces(into, store)
-        activator = Activator(into, core.peer, driver, store, core.artifacts, core.trusting, hooks)
+        activator = Activator(
+            into, core.peer, driver, store, core.artifacts, core.trusting, hooks, damage
+        )
     return Follower(
         core.settings.follow,
         core.peer,
@@ -96,6 +99,7 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
         owners,
         activator,
         hooks,
+        damage,
         driver,
         store,
         core.swarms,

@@ -236,12 +236,14 @@ class ExpectedNodes(Roster[ExpectedNode]):
         self.judge(now)
 
     def _is_behind(self, node: NodeReport, now: float) -> bool:
-        """Whether a machine with the layout `flat` has the files by an earlier name, and is about
-        to run the hook of this one. Released nodes never do, so the time for that is short."""
+        """Whether a machine with the layout `flat` has the files by an earlier push, and is about
+        to check them and to run the hook of this one. If that push was of another NAME, which may
+        keep the place, the time for that is short."""
         assert self.activation is not None
-        if keeps_versions(node) or now - self._began_s >= waiting.RETRY_S:
+        if keeps_versions(node):
             return False
-        return self.activation.has_under_other_name(node)
+        is_early = now - self._began_s < waiting.RETRY_S
+        return self.activation.has_files(node, under_any_name=is_early)
 
     def _activating(self, expected: ExpectedNode) -> WaveMachine | None:
         """What its row says of a node; None if its download decides."""

@@ -180,10 +180,11 @@ class WaveProgress(Roster[WaveMachine]):
         """Whether a machine reports a failed hook of these files, in whichever activation."""
         return hook_results([node], self._name, self._artifact)[0] > 0
 
-    def has_under_other_name(self, node: NodeReport) -> bool:
-        """Whether a machine reports the files of the version as active under another NAME."""
+    def has_files(self, node: NodeReport, *, under_any_name: bool) -> bool:
+        """Whether a machine reports the files of the version as active."""
         releases = node.deployment.releases if node.deployment is not None else ()
-        return any(r.artifact == self._artifact and r.name != self._name for r in releases)
+        names = {release.name for release in releases if release.artifact == self._artifact}
+        return bool(names) if under_any_name else self._name in names
 
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""
