@@ -243,7 +243,7 @@ async def test_names_outlive_all_members(tmp_path: Path) -> None:
         agents[0].artifacts.serve(manifest, origin=True)
         given = await client.publish(parse_name("app:1"), manifest.id)
         assert (tmp_path / "0" / NAMES_FILE).exists(), "before the publisher hears of it"
-        await until(lambda: agents[1].node.gossip.names())  # type: ignore[union-attr]
+        await until(lambda: agents[1].node.gossip.named("app:1"))  # type: ignore[union-attr]
     for number in ("0", "1"):
         async with fleet_of_one(tmp_path / number) as agent, client_of(agent) as client:
             assert await client.names() == [given]

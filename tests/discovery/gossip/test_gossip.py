@@ -355,6 +355,17 @@ def test_an_exchange_of_different_tables_sends_and_requests_entries() -> None:
     assert play.gossip.snapshot().joined
 
 
+def test_names_from_the_seed_wait_for_the_first_exchange() -> None:
+    seed = member(1)
+    play = Play(count=0, seeds=[(seed.host, seed.port)])
+    play.step()
+    early, exchanged = (named_rumour(f"app:{tag}") for tag in "12")
+    actions = play.receive(Tidings(seed, (early,)))
+    actions += play.do(ExchangeAnswered(seed.host, seed.port, Entries(seed, (exchanged,))))
+    told = [action.publication for action in actions if isinstance(action, NameUpdated)]
+    assert told == [exchanged.publication, early.publication]
+
+
 def test_an_unexpected_answer_is_ignored() -> None:
     play = Play()
     assert play.do(ExchangeAnswered(*SEED, Entries(member(1), (member(50),)))) == []

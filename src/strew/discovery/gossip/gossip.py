@@ -61,7 +61,7 @@ from strew.discovery.gossip.protocol import (
     encoded_follows,
     named,
 )
-from strew.discovery.gossip.rumour_handler import FANOUT, RumourHandler
+from strew.discovery.gossip.rumour_handler import APPLIED_AT_ONCE, FANOUT, RumourHandler
 from strew.limits.bounded import BoundedMap
 from strew.protocol.addresses import is_public
 from strew.protocol.messages import (
@@ -277,6 +277,9 @@ class Gossip:
         self._left = False
         self._unapplied: deque[Iterator[None]] = deque()
         """Exchanges of which not all entries are applied."""
+        self._early_names: deque[Named] = deque(maxlen=APPLIED_AT_ONCE)
+        """Names from the partner of the first exchange, which wait for its end. A seed that was
+        alone still has old ones to tell, and this node would install the first that it hears of."""
         self.tells_news = False
         """Whether `News` are among the actions."""
         self._compared: tuple[int, int] | None = None
@@ -629,7 +632,7 @@ class Gossip:
         if sender.id in membership.strangers and (host, port) == (sender.host, sender.port):
             membership.meet(sender.id)
         if not self._schedule.joined and self._schedule.awaits((host, port)):
-            # A seed that was alone still has old names to tell. Its exchange brings them in order.
+            self._early_names += (rumour for rumour in rumours if type(rumour) is Named)
             rumours = tuple(rumour for rumour in rumours if type(rumour) is not Named)
         match message:
             case Tidings(rumours=[Held() as held]) if held.id == sender.id:
@@ -712,6 +715,9 @@ class Gossip:
         else:
             if isinstance(message, Entries):
                 self._apply(message, now)
+            if self._early_names:
+                self._apply(Entries(message.sender, tuple(self._early_names)), now)
+                self._early_names.clear()
             self._schedule.done(now)
 
     def _locate(self, address: Address, seed: Member, nat: str) -> None:
