@@ -102,7 +102,9 @@ def test_urls(tmp_path: Path) -> None:
         ).read_bytes()
 
 
-def test_models(tmp_path: Path) -> None:
+def test_models(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.startswith("HF_")]:
+        monkeypatch.delenv(name)  # a reader has the client's defaults
     client = tmp_path / "client"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", client], check=True)
     pip = [sys.executable, "-m", "pip", "--python", str(client / "bin/python")]
