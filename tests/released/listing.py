@@ -365,13 +365,19 @@ rm rel:2"""
 """What is asked of the node that has releases."""
 
 
-REMOVED_FIELDS = {"result.nodes[].manifest_format"}
-"""Fields of --json that were removed on purpose. The changelog names each."""
+REMOVED = {
+    ("strew status --json", "result.nodes[].manifest_format"),
+    ("strew share", "--keep-owners"),
+}
+"""Fields of --json and hidden flags that were removed on purpose. The changelog names each."""
 
 
 def promised(path: Path) -> Listing:
     """The listing of a release, without what was removed on purpose."""
-    return {name: parts - REMOVED_FIELDS for name, parts in read(path.read_text()).items()}
+    listing = read(path.read_text())
+    return {
+        name: {part for part in listing[name] if (name, part) not in REMOVED} for name in listing
+    }
 
 
 EMPTY = "[]=none"

@@ -159,8 +159,8 @@ def test_undoing_a_wave_brings_back_a_flat_machine_that_has_joined(fleet: Fleet)
     release(fleet, "1")
     assert push(fleet, "2", "2", "--stage") == 0
     assert wait_for(fleet, "activate", "app:2", "--waves", "canary")[0] == 0
-    file = fleet.node("flat").into / "app.txt"
-    until(lambda: file.exists() and file.read_text() == "2", "the newest version")
+    file = fleet.node("flat", "--label", "wave=canary").into / "app.txt"
+    until(lambda: file.exists() and file.read_text() == "2", "the version of its wave")
     assert wait_for(fleet, "rollback", "app:2")[0] == 0 and file.read_text() == "1"
 
 
