@@ -76,6 +76,11 @@ class Cell:
         self._reference = fleet.records.of("share")[-1].last["ticket"]
         return self._reference
 
+    def publish_for_its_id(self, data: bytes) -> None:
+        """The next download gives the id, as only the tracker knows what a name means."""
+        self.publish(data)
+        self._reference = self.fleet.records.of("push")[-1].last["artifact"]
+
     def download(
         self,
         machine: str = OFFICE,
@@ -279,7 +284,7 @@ def retries(cell: Cell) -> None:
 
 def no_tracker(cell: Cell) -> None:
     """A version that the node of the machine has needs none."""
-    cell.publish(_random(SIZE))
+    cell.publish_for_its_id(_random(SIZE))
     cell.fleet.hosts["tracker1"].stops += 1
     cell.fleet.hosts["tracker1"].service.kill()
     assert cell.download(NODE).seconds < 5.0
@@ -287,7 +292,7 @@ def no_tracker(cell: Cell) -> None:
 
 def silent_tracker(cell: Cell) -> None:
     """One that hangs is waited for once."""
-    cell.publish(_random(SIZE))
+    cell.publish_for_its_id(_random(SIZE))
     cell.fleet.hosts["tracker1"].service.send_signal(signal.SIGSTOP)
     assert (seconds := cell.download(NODE).seconds) < 12.0, seconds
 

@@ -19,6 +19,7 @@ from strew.content.manifest import Manifest
 from strew.store.target import hidden
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.rot import hide_write
 from tests.support.trees import change, copy_python, differences, regular_files, same_bytes
 
 pytestmark = pytest.mark.slow
@@ -213,7 +214,7 @@ def rot(manifest: Manifest, tree: Path, rng: random.Random) -> list[tuple[str, i
             (byte,) = file.read(1)
             file.seek(offset)
             file.write(bytes([byte ^ 1 << rng.randrange(8)]))
-        os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+        hide_write(path, status)
         places.append((entry.path, offset))
     return places
 
