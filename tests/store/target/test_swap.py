@@ -109,10 +109,11 @@ def test_a_mark_that_fits_into_no_inode_lies_beside(
     fetch(store, origin, published(origin, tmp_path, "1"), into / "app")
     (mark,) = [name for name in os.listdir(into) if name != "app"]
     assert mark.startswith(".strew-app-") and mark.endswith(".mark")
+    (into / mark.replace("-app-", "-..-")).touch()  # a killed process was writing it anew
     other = DiskStore(tmp_path / "other")
     second = published(origin, tmp_path, "2")
     fetch(other, origin, second, into / "app")
-    assert len(os.listdir(into)) == 2, "that of the old version is gone"
+    assert len(os.listdir(into)) == 2, "those of the old version are gone"
     other.set_kept(second.id, True)
     fetch(other, origin, origin.ingest(write_file(tmp_path / "app")), into / "app")
     assert len(os.listdir(into)) == 2, "also if that is kept"

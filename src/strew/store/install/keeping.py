@@ -17,11 +17,11 @@ from strew.store.system.folders import (
     folder_of,
     inode_at,
     kind_at,
-    remove_in,
     rename_between,
 )
 from strew.store.system.usage import is_used
 from strew.store.target import hidden, parts
+from strew.store.target.mark import remove_mark
 
 
 def settle(catalogue: Catalogue, row: IndexRow, *, may_rename: bool) -> None:
@@ -58,4 +58,4 @@ def rename_into_store(beside: str, own: str) -> None:
     with folder_of(beside) as (folder_fd, name), folder_of(own) as (own_fd, own_name):
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         rename_between(folder_fd, name, own_fd, own_name)
-        remove_in(folder_fd, hidden.of_inode(hidden.target_in(name), status.st_ino, hidden.MARK))
+        remove_mark(folder_fd, hidden.target_in(name), status.st_ino)

@@ -40,6 +40,7 @@ from strew.store.system.posix import file_system_notes, keeps_modes, reason_of
 from strew.store.system.room import Room
 from strew.store.system.signatures import is_signed, sign
 from strew.store.target import hidden, locks
+from strew.store.target.mark import remove_mark
 
 if TYPE_CHECKING:
     from strew.content.listing import Entry
@@ -137,7 +138,7 @@ class Merging:
                 with contextlib.suppress(FileNotFoundError):
                     (os.unlink if is_tree else os.rmdir)(name, dir_fd=folder_fd)
             os.rename(stage, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
-            remove_in(folder_fd, hidden.of_inode(name, old_inode, hidden.MARK))
+            remove_mark(folder_fd, name, old_inode)
             if is_tree:
                 with contextlib.suppress(PermissionError):  # the folder above cannot be listed
                     _remove_earlier_marks(folder_fd, name)

@@ -21,10 +21,8 @@ from strew.store.system.folders import (
     inode_at,
     kind_at,
     opened_folder,
-    remove_in,
 )
-from strew.store.target import hidden
-from strew.store.target.mark import Mark, followed, mark_at
+from strew.store.target.mark import Mark, followed, mark_at, remove_mark
 
 
 class TargetPaths(NamedTuple):
@@ -95,7 +93,7 @@ class TargetPaths(NamedTuple):
                 mark.write_checked(folder_fd, name, name, tries=4)
         for other in self.anchors[1:]:
             with contextlib.suppress(OSError), folder_of(other) as (folder_fd, name):
-                remove_in(folder_fd, hidden.of_inode(name, os.lstat(other).st_ino, hidden.MARK))
+                remove_mark(folder_fd, name, os.lstat(other).st_ino)
 
 
 def _is_mount_point(path: str) -> bool:

@@ -77,6 +77,9 @@ ahead. If the write takes longer, the file is later judged by its content."""
 UNFINISHED = "unfinished"
 """The artifact in the mark of a folder that has files of two versions."""
 
+_UNFINISHED_NAME = ".."
+"""Stands for the target in the name of a mark that is being written. No target has this name."""
+
 _RECORD_END = b"\x00strew\x00r"
 """The last word of a mark with a record. The word before it has the length of the record."""
 
@@ -391,7 +394,7 @@ class Mark:
             without_manifest = self.header + words.tobytes() + _encoded(short)
             _set_attribute(folder_fd, name, status, without_manifest)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
-        new = hidden.of_inode("..", status.st_ino, hidden.MARK)  # no target has this name
+        new = hidden.of_inode(_UNFINISHED_NAME, status.st_ino, hidden.MARK)
         remove_in(folder_fd, new)
         try:
             with open(os.open(new, flags, 0o600, dir_fd=folder_fd), "wb") as file:
@@ -432,6 +435,12 @@ class Mark:
         mark.header, mark.record = header, record
         mark.has_inodes = mark._root_stamp(status) in words
         return mark
+
+
+def remove_mark(folder_fd: int, target_name: str, inode: int) -> None:
+    """Delete the mark beside a target, and one that a killed process was writing for it."""
+    for name in (target_name, _UNFINISHED_NAME):
+        remove_in(folder_fd, hidden.of_inode(name, inode, hidden.MARK))
 
 
 def no_wider(mode: int, found: int, *, is_folder: bool) -> int:

@@ -30,12 +30,11 @@ from strew.store.system.folders import (
     open_folder,
     opened_folder,
     remove_empty,
-    remove_in,
 )
 from strew.store.system.usage import is_used
 from strew.store.target import hidden, locks, shape
 from strew.store.target.changes import Changes
-from strew.store.target.mark import Mark
+from strew.store.target.mark import Mark, remove_mark
 from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at
 
 
@@ -155,7 +154,7 @@ def delete_old(
                     notes += _edited_notes(name, user_files.asides)
         if changes:
             delete_ours_at(folder_fd, old.name, changes)
-        remove_in(folder_fd, hidden.of_inode(name, hidden.inode_in(old.name), hidden.MARK))
+        remove_mark(folder_fd, name, hidden.inode_in(old.name))
         if aside := _name_rest(folder_fd, old.name, name):
             notes.append(f"files added to its old version were moved to {aside!r}")
         if shared:  # each of them has lost a name

@@ -24,14 +24,13 @@ from strew.store.system.folders import (
     kind_in,
     opened_folder,
     remove_empty,
-    remove_in,
     unlocked,
     walk,
 )
 from strew.store.system.linking import have_same_content
 from strew.store.target import hidden
 from strew.store.target.changes import Changes
-from strew.store.target.mark import Mark, mark_at
+from strew.store.target.mark import Mark, mark_at, remove_mark
 
 
 class UserFiles:
@@ -256,7 +255,7 @@ def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, 
             back = hidden.free_aside(folder_fd, name) if kind_in(folder_fd, name) else name
             os.rename(doomed, back, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
         return tuple(path or name for path in left) or (name,)
-    remove_in(folder_fd, hidden.of_inode(name, inode, hidden.MARK))
+    remove_mark(folder_fd, name, inode)
     return ()
 
 
