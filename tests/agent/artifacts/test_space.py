@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import threading
 from contextlib import asynccontextmanager
 from functools import partial
 from unittest.mock import AsyncMock
@@ -195,6 +196,22 @@ async def test_a_new_download_to_the_store_leaves_room_for_the_state_files(
         assert disk.left() == names
         await disk.download("new", HoldKind.REQUEST, Inside.STORE)
         assert disk.left() == [*names[deleted:], "new"]
+
+
+async def test_downloads_that_begin_together_leave_that_room_too(disk_with, monkeypatch):
+    async with disk_with("cached", "old stored", "pinned") as disk:
+        disk.set_free(2.5)
+        admitted, begin = threading.Barrier(2, timeout=30), disk.node.store.begin
+
+        def begin_together(*arguments, **keywords):
+            admitted.wait()
+            assert "cached" not in disk.left()
+            return begin(*arguments, **keywords)
+
+        monkeypatch.setattr(disk.node.store, "begin", begin_together)
+        new = (disk.download(name, HoldKind.REQUEST, Inside.STORE) for name in ("one", "two"))
+        await asyncio.gather(*new)
+        assert disk.left() == ["old stored", "pinned", "one", "two"]
 
 
 @pytest.mark.parametrize(

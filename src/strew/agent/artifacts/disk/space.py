@@ -118,6 +118,8 @@ class Space:
         self._unused = Unused(store, artifacts)
         self._deciding = asyncio.Lock()
         """Locked from a look at the disk until the room is freed or taken."""
+        self._admitted_bytes = 0
+        """The size of the downloads in `admitted_to_store`, which take no room yet."""
         self._logged = ""
         self._checked_s = self._rests_until_s = -math.inf
         self._margin_bytes = 0
@@ -303,6 +305,20 @@ class Space:
             need_bytes=need_bytes,
             folder=self._folder,
         )
+
+    @contextlib.asynccontextmanager
+    async def admitted_to_store(
+        self, size_bytes: int, shared_bytes: Callable[[], int]
+    ) -> AsyncIterator[None]:
+        """Like `admit_to_store`. Later admissions count the size until the caller has taken the
+        room, which may take too long to make them wait."""
+        others_bytes = self._admitted_bytes
+        self._admitted_bytes += size_bytes
+        try:
+            await self.admit_to_store(others_bytes + size_bytes, shared_bytes)
+            yield
+        finally:
+            self._admitted_bytes -= size_bytes
 
     async def admit_to_store(
         self, size_bytes: int, shared_bytes: Callable[[], int] = lambda: 0

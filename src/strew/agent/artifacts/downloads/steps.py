@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from functools import partial
 from pathlib import Path
 from typing import Never, Protocol
 
@@ -143,8 +144,9 @@ class Steps(StoreSteps):
             if is_new and lead.place is Inside.CACHE:
                 await admission.enter_async_context(self._space.admitted(manifest.size_bytes))
             elif is_new:
-                await self._space.admit_to_store(
-                    manifest.size_bytes, lambda: self._store.shared_bytes(manifest)
+                shared_bytes = partial(self._store.shared_bytes, manifest)
+                await admission.enter_async_context(
+                    self._space.admitted_to_store(manifest.size_bytes, shared_bytes)
                 )
             have = await self._open_copy(transfer, lead, provisional)
         if converting is not None:
