@@ -28,15 +28,14 @@ from strew.client.output.text import counted, travelled
 from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
 from strew.client.push.goals import PushGoal
 from strew.client.push.reporting import OriginTraffic
-from strew.client.push.tracker_steps import Pushing
+from strew.client.push.tracker_steps import PUSH_AGAIN, Pushing, fate_of
 from strew.client.release.history import returning_text
 from strew.client.release.rollout import pauses_for
 from strew.client.release.wave_progress import WAIT_FOR_ALL, overtaken_error
 from strew.client.release.waves import keeps_versions
 from strew.content.digest import ArtifactId
-from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows
-from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
+from strew.errors import PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
@@ -239,11 +238,12 @@ class FleetWait:
                     and self._updated_s >= self._limits_due_s
                 ):
                     await self._note_limits(client, report)
+                is_done = is_over and 0 < nodes.total <= nodes.done and not nodes.replaced
                 if is_over and report.newer and await self._was_skipped(client, report):
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
-                elif not (is_over and 0 < nodes.total <= nodes.done and not nodes.replaced):
+                elif not (is_done or str(name) in report.references):
                     self._replaced = await waiting.retrying(
-                        partial(_replaced, client, artifact, name, report), within_s=self._tracker_s
+                        partial(fate_of, client, name, artifact), within_s=self._tracker_s
                     )
                 if is_over or self._replaced:
                     break
@@ -340,7 +340,7 @@ class FleetWait:
         if self._replaced:
             return PartialError(
                 f"{name} {self._replaced}; this one reached {counted(nodes.done, 'machine')}",
-                hint="push again to make this version the current one",
+                hint=PUSH_AGAIN,
             )
         if (
             nodes.retired
@@ -382,21 +382,6 @@ class FleetWait:
 
 
 # --- reports -------------------------------------------------------------------------------------
-
-
-async def _replaced(
-    client: NodeClient, artifact: ArtifactId, name: Name, report: SwarmReport
-) -> str:
-    """What happened to the name if it no longer means the artifact; empty if it does."""
-    if str(name) in report.references:
-        return ""
-    try:
-        present = await client.resolve(name)
-    except NotFoundError:
-        return "was withdrawn"
-    if present.artifact == artifact:
-        return ""
-    return f"was replaced by another push: nodes download {present.artifact} instead"
 
 
 def _seems_over(summary: SwarmSummary) -> bool:

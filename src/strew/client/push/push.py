@@ -75,11 +75,12 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
         priority = PriorityRequest(request.background, settings.pack)
         check = EmptySourceCheck(name, expects_empty=request.size_bytes == 0)
         pushing = Pushing(to, source, priority, (check, ending.step, *advice, goal))
-        pushed = await pushing.run()
-        facts = _report_published(pushed, out)
-        if request.waits and len(settings.at) == 1:  # nothing can be sent again
-            await stack.aclose()
-        return await ending.finish(pushing, pushed, facts)
+        async with pushing.noticing_replacement():
+            pushed = await pushing.run()
+            facts = _report_published(pushed, out)
+            if request.waits and len(settings.at) == 1:  # nothing can be sent again
+                await stack.aclose()
+            return await ending.finish(pushing, pushed, facts)
 
 
 async def _push_image(

@@ -1,6 +1,7 @@
 """The steps of `strew push` at a tracker, which begin again at another one if it dies."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -12,6 +13,10 @@ from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.push.destination import PushDestination, check_name
 from strew.client.push.notice import UploadNotice
 from strew.content.digest import ArtifactId
+from strew.content.reference import Name
+from strew.errors import NotFoundError, PartialError
+
+PUSH_AGAIN = "push again to make this version the current one"
 
 _T = TypeVar("_T")
 
@@ -95,6 +100,18 @@ class Pushing:
 
         return await self.destination.outlast_failovers(attempt)
 
+    @asynccontextmanager
+    async def noticing_replacement(self) -> AsyncIterator[None]:
+        """An origin may delete the artifact as soon as its name has gone to another one. Raises
+        PartialError then, in place of the NotFoundError of whichever request came next."""
+        try:
+            yield
+        except NotFoundError:
+            to, pushed = self.destination, self._pushed
+            if pushed and (fate := await fate_of(to.tracker, to.name, pushed.delivered.artifact)):
+                raise PartialError(f"{to.name} {fate}", hint=PUSH_AGAIN) from None
+            raise
+
     async def _run_at(self, tracker: NodeClient) -> Pushed:
         to = self.destination
         notice = UploadNotice(tracker, to.name, to.signatory, self._priority)
@@ -127,3 +144,14 @@ class Pushing:
         checked = await check_name(tracker, self.destination.name, self.destination.signatory)
         for step in self._steps:
             await step.after_name(tracker, artifact, checked)
+
+
+async def fate_of(client: NodeClient, name: Name, artifact: ArtifactId) -> str:
+    """What happened to a name if it no longer means the artifact; empty if it does."""
+    try:
+        present = await client.resolve(name)
+    except NotFoundError:
+        return "was withdrawn"
+    if present.artifact == artifact:
+        return ""
+    return f"was replaced by another push: nodes download {present.artifact} instead"
