@@ -1,6 +1,7 @@
 """Transfers that are interrupted on purpose: by further pushes, and by an outage of their source.
 Each function carries out one kind of step, and judges it."""
 
+import hashlib
 import threading
 import time
 
@@ -84,6 +85,8 @@ class Interruptions:
 
         given = {"version": f"{READ}:1", "content": content, "source": "address"}
         given["address"] = source.offer(f"cut/{READ}", content)
+        # the server's ETag is made of a time and a size, so only a digest lets a reading resume
+        given["digest"] = f"sha256:{hashlib.sha256(content.entries['']).hexdigest()}"
         time.sleep(3.0)  # the date of a file that has just changed says nothing of its version
         self._wait_for_quiet()
         fleet.on_read.append(on_read)

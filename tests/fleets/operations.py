@@ -51,6 +51,7 @@ class Operations:
             given["source"], source = self._source_of(content, file_name, wanted)
         self._installed.expect(name, content, file_name)
         how = {"wait": "waits", "stage": "stages", "background": "background", "expect": "expects"}
+        how["digest"] = "digest"
         how = {flag: given[word] for flag, word in how.items() if given.get(word)}
         if not any(content.entries.values()):
             how["size"] = 0
