@@ -276,6 +276,32 @@ def test_a_name_goes_back_while_an_update_ends_after_its_swap(tmp_path: Path, mo
             may_fail.set()
 
 
+@pytest.mark.virtual
+def test_an_update_that_is_cancelled_in_its_swap_names_the_files_that_it_moved(
+    tmp_path: Path, monkeypatch
+):
+    with told(tmp_path, seed=1) as story:
+        monkeypatch.setattr(story.rng, "choice", lambda _: "app:1")
+        story.push_files("app")
+        story.settle()
+        story.into.edit(0)
+        has_swapped, may_end = threading.Event(), threading.Event()
+        flush_folder = installing._flush_folder
+
+        def wait_for_removal(copy):
+            if copy.root.startswith(str(story.node.into)):
+                has_swapped.set()
+                may_end.wait()
+            return flush_folder(copy)
+
+        monkeypatch.setattr(installing, "_flush_folder", wait_for_removal)
+        story.push_files("app/a", "app/c")
+        assert has_swapped.wait(SETTLES_WITHIN_S)
+        story.take_back()
+        until(lambda: "download cancelled" in story.node.running.errors, "the cancellation")
+        may_end.set()
+
+
 @pytest.mark.parametrize("seed", range(12))
 def test_the_laws_of_fleets(tmp_path: Path, seed: int) -> None:
     with told(tmp_path, seed) as story:

@@ -182,8 +182,13 @@ def _pauses(transfer: Transfer) -> int:
 
 def report_notes(driver: Driver, store: DiskStore, artifact: ArtifactId) -> None:
     """Log and report the store's warnings about files that were put in place."""
+    if notes := log_notes(store, artifact):
+        driver.tell(StateChanged(artifact, "seeding", "; ".join(notes)))
+
+
+def log_notes(store: DiskStore, artifact: ArtifactId) -> tuple[str, ...]:
+    """Log and return the store's warnings about files that were put in place."""
     notes = store.notes(artifact)
     for note in notes:
         _log.warning("installed, with a message about its files", artifact=artifact, message=note)
-    if notes:
-        driver.tell(StateChanged(artifact, "seeding", "; ".join(notes)))
+    return notes

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 from pathlib import Path
 
+from strew.agent.artifacts.downloads.reports import log_notes
 from strew.agent.artifacts.running.holds import Wish
 from strew.agent.artifacts.running.runner import Clock, Owned
 from strew.agent.artifacts.running.targets import GivenPath
@@ -140,6 +141,7 @@ class StoreSteps:
         except asyncio.CancelledError:
             if transfer.path is None or is_cached:
                 raise
+            log_notes(self._store, transfer.artifact)  # its end was reported before they were made
             return WorkDone(remains=Serving())  # the thread has put it in place all the same
         except UsageError as error:
             if self._store.bitfield(transfer.artifact).complete:
