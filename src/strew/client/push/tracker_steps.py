@@ -18,6 +18,8 @@ from strew.errors import NotFoundError, PartialError
 
 PUSH_AGAIN = "push again to make this version the current one"
 
+_WITHDRAWN = "was withdrawn"
+
 _T = TypeVar("_T")
 
 
@@ -108,7 +110,8 @@ class Pushing:
             yield
         except NotFoundError:
             to, pushed = self.destination, self._pushed
-            if pushed and (fate := await fate_of(to.tracker, to.name, pushed.delivered.artifact)):
+            fate = await fate_of(to.tracker, to.name, pushed.delivered.artifact) if pushed else ""
+            if fate not in ("", _WITHDRAWN):  # the error of a removed version has its own remedy
                 raise PartialError(f"{to.name} {fate}", hint=PUSH_AGAIN) from None
             raise
 
@@ -151,7 +154,7 @@ async def fate_of(client: NodeClient, name: Name, artifact: ArtifactId) -> str:
     try:
         present = await client.resolve(name)
     except NotFoundError:
-        return "was withdrawn"
+        return _WITHDRAWN
     if present.artifact == artifact:
         return ""
     return f"was replaced by another push: nodes download {present.artifact} instead"
