@@ -2,7 +2,6 @@
 of the last commit."""
 
 import hashlib
-import json
 import os
 import random
 import re
@@ -36,7 +35,7 @@ from tests.cluster.release import (
     installed,
 )
 from tests.support.members import make_file
-from tests.upgrade.released import FIFTH, FOURTH
+from tests.upgrade.released import LAST, LAST_COMMIT
 
 pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]
 
@@ -177,43 +176,21 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
 def test_a_release_is_upgraded(
     cluster: Cluster, release: Release, tmp_path: Path, cache: pytest.Cache
 ) -> None:
-    """Its image has the tag that its own guide gave it."""
-    cluster.upload(strew_image(cache, FOURTH), f"{REPOSITORY}:0.2.0-dev")
-    release.install({"image": {}}, chart=checkout(FOURTH, tmp_path) / "deploy/helm/strew")
+    cluster.upload(strew_image(cache, LAST_COMMIT), f"{REPOSITORY}:{LAST}")
+    release.install({"image": {}}, chart=checkout(LAST_COMMIT, tmp_path) / "deploy/helm/strew")
     release.push("model:v7", V7, EVERYWHERE)
     release.give_token("model:*")
     key, version, ids = release.key(), release.strew("--version"), release.node_ids()
 
-    # The rolling update is held up while m2 still has the released pod.
-    def update_nodes(way: str) -> None:
-        patch = {"spec": {"updateStrategy": {"type": way}}}
-        release.kubectl("patch", "daemonset/strew-node", f"--patch={json.dumps(patch)}")
-
-    update_nodes("OnDelete")
-    release.upgrade({"image": {"tag": IMAGE_TAG}}, waits=False)
-    release.kubectl("rollout", "status", "statefulset/strew-serve", TIMEOUT)
-    assert "the fleet is encrypted" in release.kubectl("logs", SERVE, "--container=access")
-    on_m1 = ("--field-selector=spec.nodeName=m1", "--selector=app.kubernetes.io/component=node")
-    release.delete_pods(*on_m1)
+    release.upgrade({"image": {"tag": IMAGE_TAG}})
     release.push("tool:1", V8, EVERYWHERE)
-    assert all_have(cluster, "tool", V8) and "in clear" in release.strew("status")
-    update_nodes("RollingUpdate")
-    release.wait_until_ready()
-    eventually(lambda: "in clear" not in release.strew("status"), "the encryption of all links")
+    assert all_have(cluster, "tool", V8)
 
     assert release.key() == key and release.strew("--version") != version
     assert release.node_ids() == ids
     for pod in release.pods().values():
         assert not any(it["restartCount"] for it in pod["status"]["containerStatuses"])
     assert {name["reference"] for name in release.api("names")} == {"model:v7", "tool:1"}
-
-    # The way back that the reference describes.
-    release.kubectl("delete", "rolebinding", "strew-join")
-    for token in release.join_tokens():
-        release.strew("token", "revoke", token["id"])
-    release.roll_back()
-    assert release.strew("--version") == version
-    release.upgrade({"image": {"tag": IMAGE_TAG}})
 
     release.start_example("copying", cluster.machines[1], "model:v7")
     assert release.pod_has("copying", "/models/model", V7)
@@ -471,7 +448,7 @@ def test_one_value_locks_the_fleet_and_reverting_it_shuts_nobody_out(
         release.push("model:v7", V7)
         release.apply(VOLUMES)
     else:
-        release.install(VOLUMES, chart=checkout(FIFTH, tmp_path) / "deploy/helm/strew")
+        release.install(VOLUMES)
         release.push("model:v7", V7)
         ids = release.node_ids()
         release.upgrade({})

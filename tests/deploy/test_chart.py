@@ -33,7 +33,7 @@ from tests.deploy.scraping import DEPLOY
 from tests.support.members import Members, make_file
 from tests.support.processes import environment, run, until
 from tests.support.programs import program
-from tests.upgrade.released import THIRD, unpack
+from tests.upgrade.released import source
 
 pytestmark = pytest.mark.system
 
@@ -253,9 +253,8 @@ def test_serve_accepts_all_names_of_its_service_beside_the_given_ones(tmp_path: 
 @pytest.mark.slow
 def test_the_values_of_the_last_chart_get_the_new_defaults(tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` takes no defaults from the new values.yaml."""
-    unpack(f"chart-{THIRD}.tar.xz", tmp_path)
     chart = shutil.copytree(CHART, tmp_path / "new")
-    shutil.copy(tmp_path / "strew/values.yaml", chart)
+    shutil.copy(source() / "values.yaml", chart)
     assert settings_of({}, tmp_path, chart) == settings_of({}, tmp_path)
     for old, new in zip(templates({}, chart), templates({}), strict=True):
         assert old["spec"]["containers"] == new["spec"]["containers"]

@@ -28,7 +28,7 @@ from strew.protocol.records import (
     Unknown,
     Withdrawal,
 )
-from tests.upgrade.released import FIFTH, FOURTH, HERE, LAST
+from tests.upgrade.released import HERE
 
 PEER, TOKEN, ARTIFACT = "a" * 32, "b" * 16, ArtifactId("blake3:" + "c" * 64)
 FAILED = Activation(artifact=ARTIFACT[:31], activated_s=5, result="failed", rolled_back=True)
@@ -134,7 +134,7 @@ def test_the_index_keeps_records_apart_from_names(is_loaded):
 @pytest.mark.guard("released usage")
 def test_the_envelopes_of_released_versions_are_made_again_field_by_field():
     kinds = set()
-    for version in (FOURTH, FIFTH, LAST):
+    for version in ("753d1ef8", "567ffc8b", "4c2d005e"):
         with tarfile.open(HERE / f"data-{version}.tar.xz") as archive:
             files = (archive.extractfile(m) for m in archive if m.name.endswith("/names.json"))
             saved = [named[1] for file in files for named in json.load(file)]

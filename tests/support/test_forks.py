@@ -11,7 +11,7 @@ import pytest
 
 from tests.support import forks
 from tests.support.processes import PATIENCE_S, environment, run
-from tests.upgrade.released import FIFTH, released
+from tests.upgrade.released import released
 
 TEST_RUN = """
 import signal, sys
@@ -49,7 +49,7 @@ def test_a_run_that_is_terminated_leaves_no_fork_behind(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_fork_of_a_release_runs_that_release(tmp_path: Path) -> None:
-    release = released(tmp_path / "release", FIFTH)
+    release = released(tmp_path / "release")
     forked, new, present = (
         run("--version", env=environment(tmp_path), cwd=tmp_path, wrapped=wrapped).out
         for wrapped in (release, [*release], ())

@@ -10,7 +10,6 @@ ROOT = Path(__file__).parents[2]
 SUBJECTS = {
     "dashboard",
     "kill points",
-    "mixed fleet",
     "package",
     "power cut",
     "released data",

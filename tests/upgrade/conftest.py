@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.upgrade.released import FIFTH, FIRST, FOURTH, LAST, SECOND, THIRD, released
+from tests.upgrade.released import FIRST, LAST, SECOND, THIRD, released
 
 
 @pytest.fixture(scope="session")
@@ -24,18 +24,6 @@ def third(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 
 
 @pytest.fixture(scope="session")
-def fourth(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Words that have a command run the fourth release, which has no lock and no history."""
-    return released(tmp_path_factory.mktemp("released"), FOURTH)
-
-
-@pytest.fixture(scope="session")
-def fifth(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Words that have a command run the fifth release, whose nodes do not rest."""
-    return released(tmp_path_factory.mktemp("released"), FIFTH)
-
-
-@pytest.fixture(scope="session")
 def last(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Words that have a command run the last version that machines have."""
+    """Words that have a command run the last release."""
     return released(tmp_path_factory.mktemp("released"), LAST)

@@ -38,6 +38,8 @@ from tests.upgrade.released import HERE, released, unpack
 NOT_NEEDED = ("dashboard/static",)
 """Folders of the source that no fleet needs."""
 
+CHART_VALUES = "deploy/helm/strew/values.yaml"
+
 LIFE = "3650d"
 """Of names: the archives are opened for years."""
 
@@ -74,7 +76,7 @@ class KeptFleet(Members):
         self.flat = self.member("flat", "--follow", "tree:*", follow="app:*", **options)
         words = ("--layout", "releases", "--keep", "3")
         self.releases = self.member("releases", *words, follow="rel:*", **options)
-        words = ("--door", "url", "--door-upstream", "127.0.0.1")
+        words = ("--mirror", "url", "--mirror-upstream", "127.0.0.1")
         self.door = self.member("door", *words, **options)
         self.all_know()
 
@@ -208,9 +210,10 @@ def main(version: str, commit: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         source = Path(scratch, "source")
         source.mkdir()
-        command = ["git", "archive", "--format=tar", commit, "src/strew"]
+        command = ["git", "archive", "--format=tar", commit, "src/strew", CHART_VALUES]
         found = subprocess.run(command, capture_output=True, check=True).stdout
         subprocess.run(["tar", "-xC", source], input=found, check=True)
+        (source / CHART_VALUES).rename(source / "src/values.yaml")
         without = [f"strew/{name}" for name in NOT_NEEDED]
         pack(source / "src", HERE / f"strew-{version}.tar.xz", *without)
         wrapped = released(Path(scratch, "released"), version)

@@ -1,11 +1,6 @@
-"""Versions of strew that machines run, to run beside today's.
+"""The archives of this folder: the source of the last release, and data that releases have left.
 
-An archive holds `src/strew` of a release, or of a commit that is in use, without what no fleet
-needs: simulation, laboratory, demo, and what the dashboard shows.
-
-The releases before FOURTH have a race: a node may lose the manifest of a version that it replaces,
-and then cannot install that version again until it restarts. So a test restarts such a node before
-a rollback, and does not wait for a node of FIRST that installs `NAME:previous`.
+The source is `src/strew` without what the dashboard shows, and the values of the Helm chart.
 """
 
 import contextlib
@@ -23,17 +18,19 @@ UNPACKED = HERE.parents[1] / "build/released"
 _ATTRIBUTE = "SCHILY.xattr."
 """How the name of an extended attribute begins in the header of an archive."""
 
+LAST = "0.3.0"
+"""The last release."""
+LAST_COMMIT = "8fc2d8bf"
+
 FIRST = "0.1.0"
 SECOND = "49a1eb0"
 THIRD = "255167a6"
 FOURTH = "753d1ef8"
 FIFTH = "567ffc8b"
-"""The last development build before 0.2.0."""
-LAST = "4c2d005e"
-"""The last version that machines have: 0.2.0 with some fixes."""
+SIXTH = "4c2d005e"
 
 TAGGED = ("0.2.0",)
-"""The tagged releases after FIRST. `tests.upgrade.kept` has written their archives."""
+"""The releases whose data `tests.upgrade.kept` has recorded."""
 
 
 def unpack(archive: str, folder: Path) -> None:
@@ -59,15 +56,16 @@ def restore_attributes(archive: str, folder: Path) -> None:
                 os.utime(path, ns=(time_ns, time_ns))
 
 
-def released(folder: Path, version: str = FIRST) -> Release:
+def released(folder: Path, version: str = LAST) -> Release:
     """Put it there; these words, before a command that runs strew, have it run this one."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / "strew").symlink_to(_unpacked(f"strew-{version}.tar.xz") / "strew")
+    (folder / "strew").symlink_to(source(version) / "strew")
     return Release(folder)
 
 
-def _unpacked(archive: str) -> Path:
-    """The folder with the source of an archive. All tests share it, and so its bytecode."""
+def source(version: str = LAST) -> Path:
+    """The folder with the source of a release. All tests share it, and so its bytecode."""
+    archive = f"strew-{version}.tar.xz"
     folder = UNPACKED / f"{zlib.crc32((HERE / archive).read_bytes()):08x}"
     if not folder.exists():
         UNPACKED.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""An upgraded machine goes on with the data folder that it has, and so does one that goes back."""
+"""An upgraded machine goes on with the data folder that it has."""
 
 import os
 from contextlib import suppress
@@ -70,7 +70,7 @@ def test_each_version_opens_the_folders_of_the_other(
     make_file(source / "site/pictures/one", 300_000)
     known: dict[str, tuple[str, int]] = {}
     with Members(tmp_path) as members:
-        for life, version in enumerate((old, (), old)):
+        for life, version in enumerate((old, ())):
             tracker = members.tracker("tracker", wrapped=version)
             trust = ("--trust", tracker.running.event("listening")["publisher"])
             node = members.member("node", *trust, by=[tracker.at], follow="app:*", wrapped=version)

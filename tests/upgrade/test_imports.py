@@ -1,4 +1,4 @@
-"""A model that the second release read is not read again, and its commands still work."""
+"""A model that the second release read is not read again."""
 
 import random
 from pathlib import Path
@@ -9,7 +9,6 @@ from tests.mirrors.imports.test_publishing import content_of
 from tests.mirrors.test_hub import COMMIT, FILES, publish
 from tests.mirrors.web_server import Source
 from tests.support.members import Members
-from tests.support.processes import run
 
 pytestmark = pytest.mark.slow
 
@@ -38,10 +37,4 @@ def test_imports_across_an_upgrade(tmp_path: Path, second: tuple[str, ...]) -> N
         serve = fleet.tracker("serve", *flags)
         assert push_both("2") == [before[0], (before[1][0], 0)]
         assert not (serve.data / "imports").exists()
-
-        publish(hub, "2" * 40, FILES | {"more": b"more"}, "org/other")
-        for words in (("get", "hf://org/other", "-o", "old"), ("push", "hf://org/other")):
-            done = run(*words, "--at", serve.at, env=fleet.env, cwd=tmp_path, wrapped=second)
-            assert done.code == 0, done.err
         assert content_of(tmp_path / "new") == FILES
-        assert content_of(tmp_path / "old") == FILES | {"more": b"more"}

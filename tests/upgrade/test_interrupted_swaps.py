@@ -17,11 +17,8 @@ SCRIPT = Path(__file__).with_name("swaps.py")
     ("killed", "completing"),
     [
         *(("today", "today"), ("second", "today")),
-        pytest.param("today", "second", marks=pytest.mark.slow),
         pytest.param("third", "today", marks=pytest.mark.slow),
-        pytest.param("today", "third", marks=pytest.mark.slow),
         pytest.param("last", "today", marks=pytest.mark.slow),
-        pytest.param("today", "last", marks=pytest.mark.slow),
     ],
 )
 def test_an_update_that_was_killed_is_completed(

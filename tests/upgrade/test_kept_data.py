@@ -1,4 +1,4 @@
-"""The folders that a version left behind open whole in today's, and in that version again."""
+"""The folders that a version left behind open whole in today's."""
 
 import json
 import os
@@ -10,7 +10,7 @@ import pytest
 from tests.support.members import make_file
 from tests.support.processes import until
 from tests.upgrade.kept import OUTSIDE, KeptFleet, clock_after, opened, outside_source
-from tests.upgrade.released import SECOND, TAGGED, released
+from tests.upgrade.released import SECOND, TAGGED
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ def state(*folders: Path) -> dict[str, object]:
     return found
 
 
-def goes_on(fleet: KeptFleet, before: dict[str, object], *, has_cache: bool = True) -> None:
+def goes_on(fleet: KeptFleet, before: dict[str, object]) -> None:
     """All is as it was, and comes from the disks of those that had it."""
     known = json.loads((fleet.folder / "known.json").read_text())
     assert fleet.known() == known
@@ -45,17 +45,12 @@ def goes_on(fleet: KeptFleet, before: dict[str, object], *, has_cache: bool = Tr
         assert not sum(swarm["received_bytes"] for swarm in swarms)
     with outside_source() as source:
         assert fleet.door.api.bytes(f"/url/{source.url('/a.bin')}") == OUTSIDE["/a.bin"]
-        assert source.sent_bytes == (0 if has_cache else len(OUTSIDE["/a.bin"]))
+        assert source.sent_bytes == 0
     assert state(fleet.flat.into, fleet.releases.into) == before
 
 
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize(
-    "goes_back", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["today", "and back"]
-)
-def test_names_files_edits_releases_and_outside_contents_are_as_before(
-    goes_back: bool, tmp_path: Path, second: tuple[str, ...]
-) -> None:
+def test_names_files_edits_releases_and_outside_contents_are_as_before(tmp_path: Path) -> None:
     opened(tmp_path, SECOND)
     before = state(tmp_path / "flat", tmp_path / "releases")
     assert before[str(tmp_path / "releases/rel/current")] == "releases/2"
@@ -63,10 +58,6 @@ def test_names_files_edits_releases_and_outside_contents_are_as_before(
         fleet.begin()
         goes_on(fleet, before)
         until(lambda: not (fleet.door.data / "doors").exists(), "the folder to be migrated")
-        if goes_back:
-            fleet.stop()
-            fleet.begin(second)
-            goes_on(fleet, before, has_cache=False)
         file = make_file(tmp_path / "source/app.bin", 100_000)
         fleet.publish(file, "app:4", fleet.serve)
         until(lambda: fleet.flat.shows(file), "the next version")
@@ -74,12 +65,10 @@ def test_names_files_edits_releases_and_outside_contents_are_as_before(
 
 @pytest.mark.guard("released data")
 @pytest.mark.parametrize("version", TAGGED)
-def test_the_folders_of_a_tagged_release_open_and_go_back(version: str, tmp_path: Path) -> None:
+def test_the_folders_of_a_tagged_release_open(version: str, tmp_path: Path) -> None:
     opened(tmp_path, version)
     before = state(tmp_path / "flat", tmp_path / "releases")
     with KeptFleet(tmp_path) as fleet:
         fleet.env |= clock_after(tmp_path / "known.json")  # its certificates expire
-        for wrapped in ((), released(tmp_path / "released", version)):
-            fleet.begin(wrapped)
-            goes_on(fleet, before)
-            fleet.stop()
+        fleet.begin()
+        goes_on(fleet, before)

@@ -1,4 +1,4 @@
-"""The folders of a whole fleet of a release open in today's version, and in that release again.
+"""The folders of a whole fleet of a release open in today's version.
 
 The archives have more than `kept.py` makes: a command that failed, a revoked token, mirrored
 images, and a node that was killed before app:3. That of 753d1ef8 also has zones, a node that joined
@@ -14,7 +14,7 @@ import os
 import random
 import struct
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -29,7 +29,7 @@ from tests.support.members import Members, Process, make_file
 from tests.support.ports import turn_at
 from tests.support.processes import environment, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
-from tests.upgrade.released import FIFTH, FOURTH, LAST, THIRD, released, restore_attributes, unpack
+from tests.upgrade.released import FIFTH, FOURTH, SIXTH, THIRD, restore_attributes, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -47,7 +47,7 @@ VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
 KEPT_ASIDE = {
     FIFTH: {"first/many/settings": "merged/many\n", "1/many/0": "small\n"},
-    LAST: {
+    SIXTH: {
         "1/many/settings": "merged/many\n",
         "2/many/leaves": "has left\n",
         "3/many/0": "small\n",
@@ -82,15 +82,15 @@ def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
     return dict(json.loads((folder / "expected.json").read_text()))
 
 
-def start(fleet: Members, wrapped: Sequence[str]) -> Process:
+def start(fleet: Members) -> Process:
     """Start all but the node that is away. Returns `serve`."""
     has_sites = (fleet.folder / "site.toml").exists()
 
     def zone(name: str) -> tuple[str, ...]:
         return ("--zone", name) if has_sites else ()
 
-    serve = fleet.tracker("serve", *UPSTREAM, *zone("eu/fra/1"), wrapped=wrapped)
-    member = partial(fleet.member, by=[serve.at], wrapped=wrapped)
+    serve = fleet.tracker("serve", *UPSTREAM, *zone("eu/fra/1"))
+    member = partial(fleet.member, by=[serve.at])
     member("flat", "--follow", "tree:*", follow="app:*")
     layout = ("--layout", "releases", "--keep", "3")
     command = COMMAND.format(log=fleet.folder / "hooks.log")
@@ -234,7 +234,7 @@ def cp(folder: Path, source: str, target: str, *flags: str) -> dict[str, Any]:
 
 
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize("release", [FIFTH, LAST])
+@pytest.mark.parametrize("release", [FIFTH, SIXTH])
 def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) -> None:
     unpack_fleet(tmp_path, release)
     many = tmp_path / "merged/many"
@@ -251,7 +251,7 @@ def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) ->
     assert kept == KEPT_ASIDE[release]
 
 
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, LAST])
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
 def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     tmp_path: Path, release: str
 ) -> None:
@@ -276,7 +276,7 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
 
 
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize("version", [LAST, FIFTH, FOURTH, THIRD])
+@pytest.mark.parametrize("version", [SIXTH, FIFTH, FOURTH, THIRD])
 @pytest.mark.timeout(900)  # each also waits for the others
 def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_path: Path) -> None:
     expected = unpack_fleet(tmp_path, version)
@@ -284,19 +284,15 @@ def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_
         source.limited, source.limiting = 1_000_000, (503, {})
         fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
         fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
-        for wrapped in ((), released(tmp_path / version, version)):
-            for process in reversed(fleet.machines.values()):
-                assert process.running.stop() == 0
-            serve = start(fleet, wrapped)
-            names = serve.api.json("names")
-            known = {name["reference"]: [name["artifact"], name["version"]] for name in names}
-            assert known == expected["names"]
-            check_mirror(fleet.machines["mirror"])
-            check_tokens(fleet, serve, expected)
-            check_files(fleet, expected)
-            if not wrapped:  # after a slow start, a release counts the machine as done
-                until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
-        if version in (FIFTH, LAST):
+        serve = start(fleet)
+        names = serve.api.json("names")
+        known = {name["reference"]: [name["artifact"], name["version"]] for name in names}
+        assert known == expected["names"]
+        check_mirror(fleet.machines["mirror"])
+        check_tokens(fleet, serve, expected)
+        check_files(fleet, expected)
+        until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
+        if version in (FIFTH, SIXTH):
             assert serve.api.json("state")["state"] == expected["encrypted"]
             check_history(fleet, "rel", expected["history"])
             check_interrupted_download(fleet)

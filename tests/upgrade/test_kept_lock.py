@@ -21,7 +21,7 @@ from tests.support.members import Process
 from tests.support.ports import own_port
 from tests.support.processes import PATIENCE_S, Done, run, until
 from tests.upgrade.kept import LIFE, DatedFleet, relocate
-from tests.upgrade.released import FIFTH, LAST
+from tests.upgrade.released import FIFTH, SIXTH
 from tests.upgrade.test_kept_fleet import blocks, check_history, unpack_fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -103,7 +103,7 @@ class LockedFleet(DatedFleet):
     [0, pytest.param(300, marks=pytest.mark.slow)],
     ids=["at once", "with expired certificates"],
 )
-@pytest.mark.parametrize("version", [FIFTH, LAST])
+@pytest.mark.parametrize("version", [FIFTH, SIXTH])
 def test_machines_tokens_evictions_history_and_volumes_are_as_before(
     tmp_path: Path, version: str, age_days: int
 ) -> None:

@@ -16,7 +16,7 @@ import pytest
 from strew.agent.volumes.calls import ListPods, Take, ask_node
 from tests.support.members import Process
 from tests.support.processes import run, until
-from tests.upgrade.released import LAST
+from tests.upgrade.released import SIXTH
 from tests.upgrade.test_kept_fleet import (
     UPSTREAM,
     blocks,
@@ -121,7 +121,7 @@ def check_rollout(fleet: LockedFleet) -> None:
 @pytest.mark.guard("released data")
 @pytest.mark.timeout(900)  # it waits for the port of the source
 def test_two_trackers_a_rollout_and_unfinished_downloads_go_on(tmp_path: Path) -> None:
-    unpack_fleet(tmp_path, LAST)
+    unpack_fleet(tmp_path, SIXTH)
     renumber_parts(tmp_path / "pair")
     with LockedFleet(tmp_path / "pair") as fleet:
         expected = json.loads((fleet.folder / "expected.json").read_text())

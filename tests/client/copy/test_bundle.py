@@ -38,7 +38,7 @@ from tests.client.copy.slurm_cluster import SUITES, cluster_of
 from tests.support.processes import PATIENCE_S, Done, until
 from tests.support.programs import program
 from tests.support.users import OTHER, OWNER, ROOT_ONLY
-from tests.upgrade.released import FOURTH, released
+from tests.upgrade.released import released
 
 WEIGHTS = random.Random(1).randbytes(1 << 20)
 SOURCE = Path(strew.__file__).parent
@@ -169,7 +169,7 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
     names = ("old", "broken", "foreign")
     old, broken, foreign = (networks.machine(name, setup=script) for name in names)
     own, odd = networks.machine("own"), networks.machine("odd", setup=NO_STREW)
-    version = shlex.join([*released(old.folder / "version", FOURTH), *STREW])
+    version = shlex.join([*released(old.folder / "version"), *STREW])
     for host in (old, foreign):
         write_program(host.folder / ".local/bin/strew", f'exec {version} "$@"')
     write_program(own.folder / ".local/bin/strew", f'exec {shlex.join(STREW)} "$@"')

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +16,8 @@ from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, com
 from tests.end_to_end.access.test_fellow_trackers import SECOND, join
 from tests.end_to_end.access.test_identity import lock, skip
 from tests.end_to_end.access.test_restoring import states
+from tests.support.members import Members, Process
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -115,3 +118,27 @@ def test_no_use_comes_back(computers: list[Computer], trackers: list[Computer]) 
     time.sleep(5)
     assert states(first)["web"] == states(second)["web"] == ("live", 6)
     assert let_in(token, [TRACKER, SECOND] * 2) == 1
+
+
+def new_token(members: Members, tracker: Process, *flags: str) -> str:
+    where = ("--at", tracker.at, "--data", str(tracker.data))
+    return str(members.call("token", "new", "--role=join", *flags, *where).final["token"])
+
+
+def wait_for_uses(members: Members, token: str, uses: int) -> None:
+    def counted(tracker: Process) -> list[int]:
+        listed = members.call("token", "ls", "--at", tracker.at, "--data", str(tracker.data))
+        return [it["joined"] for it in listed.final["tokens"] if token.startswith(it["id"])]
+
+    until(lambda: all(counted(it) == [uses] for it in members.machines.values()), f"{uses} uses")
+
+
+@pytest.mark.real
+@pytest.mark.system
+def test_trackers_on_one_database_grant_each_use_once(tmp_path: Path, database_url: str) -> None:
+    with Members(tmp_path) as members:
+        one, other = (members.tracker(name, "--state", database_url) for name in ("a", "b"))
+        token = new_token(members, one, "--uses=7")
+        wait_for_uses(members, token, 0)
+        assert let_in(token, [one.at, other.at] * 7) == 7
+        wait_for_uses(members, token, 7)

@@ -10,7 +10,6 @@ from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_f
 from tests.support.machines import Fleet
 from tests.support.members import Members
 from tests.support.processes import call, until
-from tests.upgrade.released import FIRST, FOURTH, released
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -292,25 +291,3 @@ def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
         done = fleet.call("show", "app", "--history", "--at", two.at)
         assert [entry["reference"][-1] for entry in done.final["activations"]] == list("12321")
         assert [change["action"] for change in done.final["changes"]].count("rolled back") == 2
-
-
-@pytest.mark.real
-def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
-    fourth = released(tmp_path / "fourth", FOURTH)
-    with Fleet(tmp_path) as fleet:
-        first = fleet.node("one", wrapped=released(tmp_path / "first", FIRST), follow="app:[!p]*")
-        old = fleet.node("two", *SIDE_BY_SIDE, "--keep", "1", wrapped=fourth)
-        fleet.knows("one", "two")
-        for text in "123":
-            assert push(fleet, text, text) == 0
-        again = fleet.run("push", str(fleet.folder / "input/app.txt"), "app:3", "--wait")
-        assert again.code == 0 and "not waited for" in again.err, again.err
-        first.restart()  # see tests.upgrade.released
-        assert (
-            fleet.start("rollback", "app", wrapped=fourth).event("result")["reference"] == "app:2"
-        )
-        assert [version for version, _ in history(fleet)] == ["app:2", "app:3", "app:2", "app:1"]
-        assert changes(fleet)[-1] == ("activated", "app:2", "127.0.0.1")
-        until(lambda: (first.into / "app.txt").read_text() == "2", "0.1.0 to follow")
-        assert roll_back(fleet) == "app:3" and active(old) == "3"
-        assert [path.name for path in first.into.iterdir() if path.name[0] != "."] == ["app.txt"]

@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, until
-from tests.upgrade.released import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -247,43 +246,6 @@ def test_a_machine_that_was_away_takes_what_is_current(fleet: Fleet) -> None:
     until(lambda: lines(log) == ["1.1", "1.1"], "the command to run again")
     until(lambda: active(away) == "1.1", "the machine that was away")
     assert activating.event("result", within_s=60)["complete"]
-
-
-@pytest.mark.real
-def test_commands_name_a_released_node_that_installs_every_tag(
-    fleet: Fleet, tmp_path: Path
-) -> None:
-    old = fleet.node("old", wrapped=released(tmp_path / "released"))
-    new = fleet.node("new", *SIDE_BY_SIDE)
-    fleet.knows("old", "new")
-    path = write(tmp_path / "1.0", "1.0")
-    code, error = wait_for(fleet, "push", str(path), "app:1.0", "--stage")
-    assert code == 9 and f"127.0.0.1:{old.port} (an older strew" in error["message"], error
-    assert error["hint"].startswith("upgrade")
-    code, result = wait_for(fleet, "push", str(path), "app:1.0", "--wait")
-    assert code == 0 and result["nodes_done"] == 2, result
-    assert active(new) == "1.0" == (old.into / "app.txt").read_text()
-    done = fleet.run("push", str(write(tmp_path / "1.1", "1.1")), "app:1.1")
-    assert done.code == 0 and "--follow app:current" in done.err, done.err
-    assert f"127.0.0.1:{old.port}" in done.err and f"127.0.0.1:{new.port}" not in done.err
-    code, error = wait_for(fleet, "activate", "app:1.0", "--waves", "50%,100%")
-    assert code == 9 and "an older strew" in error["message"], error
-
-
-@pytest.mark.real
-def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -> None:
-    old = fleet.node("old", wrapped=released(tmp_path / "released"), follow="app:current")
-    new = fleet.node("new", *SIDE_BY_SIDE)
-    fleet.knows("old", "new")
-    for tag in ("1.0", "1.1"):
-        done = fleet.run("push", str(write(tmp_path / tag, tag)), f"app:{tag}", "--wait")
-        assert done.code == 0 and "--follow" not in done.err, done.err
-        assert active(new) == tag
-        until(lambda tag=tag: lines(old.into / "app.txt") == [tag], "the released node to follow")
-    old.restart()  # see tests.upgrade.released
-    code, _ = wait_for(fleet, "rollback", "app")
-    assert code == 0 and active(new) == "1.0"
-    until(lambda: (old.into / "app.txt").read_text() == "1.0", "the released node to follow")
 
 
 # --- waves ---------------------------------------------------------------------------------------

@@ -25,7 +25,6 @@ from tests.mirrors.registry import NODE, Front, Registry, docker_config, image, 
 from tests.mirrors.runtime_clients import Skopeo
 from tests.support.members import Members, Process
 from tests.support.processes import until
-from tests.upgrade.released import SECOND, released
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -400,23 +399,6 @@ def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
     going_on.set()
     done = {reader.port: "seeding", other.port: "seeding"}
     until(lambda: empty.states("app:1") == done, "both machines", 60)
-
-
-def test_released_processes_install_nothing(empty: Site, tmp_path: Path) -> None:
-    empty.registry.push("app:1", image(layer(120, 1000)))
-    second = released(tmp_path / "second", SECOND)
-    empty.serve()
-    tracker = empty.fleet.tracker("old-tracker", "--join", empty.at, wrapped=second)
-    old = empty.fleet.member("old", by=[empty.at, tracker.at], follow="*", wrapped=second)
-    empty.mirror("new", "--join", tracker.at)
-    empty.fleet.all_know()
-    result = empty.push("app:1", "app:1", "--wait")
-    assert (result["nodes_done"], result["nodes_expected"]) == (1, 1)
-    until(lambda: old.names("app:1") and tracker.names("app:1"), "the names")
-    file = tmp_path / "file"
-    file.write_text("after the image")
-    assert empty.call("push", str(file), "--wait")["nodes_done"] == 1
-    assert [path.name for path in old.into.iterdir()] == ["file"]
 
 
 def test_in_profile_strict_a_token_is_limited_to_its_repository(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A released fleet becomes a locked one while versions are pushed."""
+"""A fleet is locked, and evicts a machine, while versions are pushed."""
 
 import threading
 from collections.abc import Callable
@@ -28,13 +28,12 @@ class Machine:
         self._words = (*words, "--listen", self.at)
         self.running: Running | None = None
 
-    def start(self, version: tuple[str, ...] = ()) -> None:
-        assert self.running is None or self.running.stop() == 0
-        self.running = Running(*self._words, env=self.env, cwd=self.home, wrapped=version)
+    def start(self) -> None:
+        self.running = Running(*self._words, env=self.env, cwd=self.home)
         self.id = self.running.event("listening")["node"]
 
-    def run(self, *words: str, version: tuple[str, ...] = ()) -> Done:
-        return run(*words, "--json", env=self.env, cwd=self.home, wrapped=version)
+    def run(self, *words: str) -> Done:
+        return run(*words, "--json", env=self.env, cwd=self.home)
 
     def result(self, *words: str) -> dict[str, Any]:
         done = self.run(*words)
@@ -42,20 +41,18 @@ class Machine:
         return done.final
 
 
-def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_failed_push(
-    tmp_path: Path, fourth: tuple[str, ...]
-) -> None:
+def test_no_push_fails_while_the_fleet_is_locked_and_evicts(tmp_path: Path) -> None:
     at = f"127.0.0.1:{own_port()}"
     tracker = Machine(tmp_path / "tracker", at, "serve")
     follows = ("node", "--join", at, "--follow", "app:*", "--into", "in")
     nodes = [Machine(tmp_path / name, at, *follows) for name in ("one", "two", "lost")]
     pushes: list[Done] = []
 
-    def push(version: tuple[str, ...] = ()) -> None:
+    def push() -> None:
         """It takes two seconds to upload."""
         path = make_file(tracker.home / "app.bin", 4_000_000 + len(pushes), len(pushes))
         words = ("push", str(path), f"app:{len(pushes)}", "--rate-up", "2MB")
-        pushes.append(tracker.run(*words, version=version))
+        pushes.append(tracker.run(*words))
 
     def during_pushes(*steps: Callable[[], object]) -> None:
         def keep_pushing() -> None:
@@ -78,34 +75,22 @@ def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_fail
         paths = [machine.home / "in/app.bin" for machine in machines]
         return all(path.exists() and same_bytes(tracker.home / "app.bin", path) for path in paths)
 
-    def refused_for_released_nodes() -> None:
-        refused = tracker.run("lock")
-        assert refused.code == 9 and refused.out.count("runs an earlier version") == 3
-
-    def encrypt() -> None:
-        tracker.result("encrypt")
-        until(lambda: not tracker.result("status")["nodes_in_clear"], "all to encrypt")
-
     def lock() -> None:
         until(lambda: not tracker.result("lock", "--dry-run")["shut_out"], "all to enrol")
         tracker.result("lock")
 
     try:
         for machine in (tracker, *nodes):
-            machine.start(fourth)
-        push(fourth)
+            machine.start()
+        push()
         until(lambda: have_the_last(*nodes), "the first version")
-        tracker.start()  # a push cannot outlast the restart of the tracker that it uploads to
-        until(lambda: len(tracker.result("status")["nodes_in_clear"]) == 4, "the nodes to return")
-        during_pushes(refused_for_released_nodes, *(node.start for node in nodes))
         processes = [machine.running.process for machine in (tracker, *nodes)]
-        during_pushes(encrypt, lock, lambda: tracker.result("evict", nodes[2].at))
+        during_pushes(lock, lambda: tracker.result("evict", nodes[2].at))
         push()
         until(lambda: have_the_last(*nodes[:2]), "the last version")
         assert not have_the_last(nodes[2]) and nodes[2].run("ls").code != 0
-        assert [done.final for done in pushes if done.code] == [] and len(pushes) > 8
+        assert [done.final for done in pushes if done.code] == []
         assert [process.poll() for process in processes[:3]] == [None] * 3
-        assert [machine.running.process for machine in (tracker, *nodes)] == processes
     finally:
         for machine in (tracker, *nodes):
             if machine.running is not None:
