@@ -319,10 +319,10 @@ class _Open:
         lengths = {len(self._paths), len(self._kinds), len(self._modes), len(self._sizes)}
         if self._times is not None:
             lengths.add(len(self._times))
-        extents = [len(more.extents or ()) for more in self._more.values()]
+        extents = [len(more.extents) for more in self._more.values() if more.extents]
         if (
             lengths != {block.count}
-            or any(not 0 <= index < block.count for index in self._more)
+            or (self._more and not 0 <= min(self._more) <= max(self._more) < block.count)
             or any(count % 2 for count in extents)
             or sum(extents) > 4 * EXTENTS_MAX  # those of one file after a block was nearly full
         ):

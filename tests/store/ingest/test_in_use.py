@@ -3,9 +3,11 @@
 import os
 import random
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
+from strew.content import listing
 from strew.content.selection import Selection
 from strew.errors import InputChangedError
 from strew.store.ingest import snapshots
@@ -168,6 +170,19 @@ def test_a_file_that_changes_while_it_is_open_for_sending_is_named(folder, how, 
         assert not source.outdated()
         REWRITES[how](folder / "z")
         assert source.outdated() == ["z"]
+
+
+def test_the_last_look_at_a_long_list_decodes_each_block_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(listing, "BLOCK_ENTRIES", 4)
+    monkeypatch.setattr(listing, "_BLOCKS_KEPT", 1)
+    names = [f"f{number}" for number in range(40)]
+    folder = write(tmp_path / "many", dict.fromkeys(names, "text"))
+    with listed(folder, KeptAttributes(times=True)) as source:
+        source.read()
+        source.scanned.held_open.update(names)
+        monkeypatch.setattr(listing, "_Open", decode := mock.Mock(wraps=listing._Open))
+        assert not source.outdated()
+        assert decode.call_count == len(source.scanned.blocks) == 10
 
 
 def test_only_a_selected_new_file_stops_a_push(folder):

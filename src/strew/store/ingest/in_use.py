@@ -139,9 +139,13 @@ class SourceInUse:
     def grown(self) -> list[str]:
         """The files of the manifest that have grown since they were first listed, as far as that is
         known."""
-        longer = filter(self._is_longer, self._recent.keys() - self._grown - self.left_out.keys())
-        self._grown.update(list(longer))
+        self._grown.update(filter(self._is_longer, self._listed(self._recent.keys() - self._grown)))
         return sorted(self._grown - self.left_out.keys())
+
+    def _listed(self, paths: set[str]) -> list[str]:
+        """Return the paths that were not left out, in the order of the list. In any other order,
+        each lookup in a long list would decode a block of it."""
+        return sorted(paths - self.left_out.keys(), key=order_of)
 
     def _whole(self, path: str) -> str:
         return f"{self.scanned.root}/{path}" if self.scanned.is_tree else self.scanned.root
@@ -174,7 +178,7 @@ class SourceInUse:
                     found.add(path)
             except OSError:
                 found.add(path)
-        found.update(filter(self._was_rewritten, source.held_open - self.left_out.keys()))
+        found.update(filter(self._was_rewritten, self._listed(source.held_open)))
         return sorted(found)
 
     def _was_rewritten(self, path: str) -> bool:

@@ -177,16 +177,26 @@ def _block_in(fd: int, offsets: list[int], length: int, wanted: bytes) -> bytes 
 
 @contextlib.contextmanager
 def _staged(stage: Tree, entry: Entry, index: int, writes: OwnWrites) -> Iterator[int]:
-    with as_refusals(entry), stage.opened(entry.path, os.O_RDWR | os.O_CREAT) as fd:
+    """Open a file of the stage for writing. This runs for each file, so it enters no context."""
+    fd = -1
+    try:
+        fd = stage.open(entry.path, os.O_RDWR | os.O_CREAT)
         if entry.extents is not None:
             writes.compare_open(index, fd)
             os.ftruncate(fd, entry.size_bytes)
             writes.note(index, os.fstat(fd))
         yield fd
         writes.compare_open(index, fd)
-        # the merge would set them by name, and reports a failure
-        with contextlib.suppress(OSError):
+        try:
             os.fchmod(fd, entry.mode & 0o777 | 0o600 if stage.is_tree else 0o600)
             if entry.time_ns is not None:
                 os.utime(fd, ns=(entry.time_ns, entry.time_ns))
+        except OSError:
+            pass  # the merge sets them by name, and reports a failure
         writes.note(index, os.fstat(fd))
+    except OSError:
+        with as_refusals(entry):
+            raise
+    finally:
+        if fd >= 0:
+            os.close(fd)
