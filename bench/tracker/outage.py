@@ -19,9 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.postgres import OUTAGES, Server, server
 from tests.support.processes import Running, until
+from tests.support.trees import make_file
 
 RATE = 500_000
 """Bytes a second of each node."""
@@ -47,7 +48,7 @@ QUESTIONS = (("ls",), ("status", "app:1"), ("status",), ("show", "app:1"), ("get
 class Run:
     """One fleet, and what is found out about it."""
 
-    def __init__(self, kind: str, folder: Path, database: Server, fleet: Members) -> None:
+    def __init__(self, kind: str, folder: Path, database: Server, fleet: Fleet) -> None:
         self.kind = kind
         self.folder = folder
         self.database = database
@@ -83,7 +84,7 @@ class Run:
                     self._ask(tracker, words)
             time.sleep(ASK_EVERY_S)
 
-    def _ask(self, tracker: Process, words: tuple[str, ...]) -> None:
+    def _ask(self, tracker: Machine, words: tuple[str, ...]) -> None:
         began_s = time.monotonic()
         into = ("-o", str(self.folder / "got")) if words[0] == "get" else ()
         done = self.fleet.call(*words, *into, "--at", tracker.at)
@@ -152,7 +153,7 @@ class Run:
             for reference, artifact in self.pushed.items():
                 node.has(self.folder / reference.partition(":")[0], artifact, within_s=30.0)
 
-    def _has_names(self, tracker: Process) -> bool:
+    def _has_names(self, tracker: Machine) -> bool:
         names = [(record["reference"], record["artifact"]) for record in tracker.api.json("names")]
         found = [pair for pair in names if pair[0] != "limited:1"]  # may be there, or not
         return sorted(found) == sorted(self.pushed.items())
@@ -163,7 +164,7 @@ def measure(kind: str, seconds: float, away_s: float) -> dict[str, Any]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         database = stack.enter_context(server())
-        fleet = stack.enter_context(Members(folder))
+        fleet = stack.enter_context(Fleet(folder, empty=True))
         return Run(kind, folder, database, fleet).result(seconds, away_s)
 
 

@@ -21,7 +21,8 @@ from tests.end_to_end.access.test_locking import Host, with_key
 from tests.mirrors.test_url import MIRROR, read
 from tests.mirrors.web_server import Source
 from tests.support import processes
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
+from tests.support.trees import make_file
 from tests.virtual import sockets
 
 pytestmark = pytest.mark.virtual
@@ -94,7 +95,7 @@ def test_doctor_names_a_refused_bbr_and_a_source_without_the_limit(tmp_path, mon
         set_option(sock, level, name, value)
 
     monkeypatch.setattr(sockets.Socket, "setsockopt", without_bbr)
-    with Members(tmp_path) as fleet, Source({"/file": b"one"}) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source({"/file": b"one"}) as source:
         tracker = fleet.tracker("tracker", "--zone", "dc/all")
         flags = (*MIRROR, "--zone", "office/all", "--site-rate", "1M")
         node = fleet.member("node", *flags, by=[tracker.at], follow="app:*")

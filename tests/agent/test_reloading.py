@@ -21,7 +21,7 @@ from tests.agent.gossiping_fleet import KEY, content, matching, member, publish,
 from tests.end_to_end.transfers.test_where_the_time_went import report_at
 from tests.security.trust.makers import ALICE
 from tests.support.machines import Fleet
-from tests.support.members import make_file
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.virtual
 

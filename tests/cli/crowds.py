@@ -1,13 +1,13 @@
 """A real `strew serve` whose machines are played by bench.tracker.crowd."""
 
-import re
+import contextlib
 import subprocess
 import sys
 from pathlib import Path
 
-from strew.content.reference import Address
-from strew.fleet_key import FleetKey
-from tests.support.processes import Running, environment, until
+from strew.content.reference import parse_address
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 REFERENCE = "crowd:v1"
 NODES = 12
@@ -18,17 +18,10 @@ class Crowd:
     are full half way. `stop` must be called."""
 
     def __init__(self, folder: Path, *, seconds: float = 5.0, paused: int = 0) -> None:
-        home = folder / "home"
-        home.mkdir()
-        self.folder = folder
-        self.env = environment(home)
-        self.serve = Running("serve", "--listen", "127.0.0.1:0", env=self.env, cwd=folder)
-        listening = self.serve.event("listening")
-        secret = re.search(r"[0-9a-f]{64}", listening["join"])
-        assert secret is not None
-        self.key = FleetKey.parse(secret[0])
-        self.address = Address("127.0.0.1", listening["port"])
-        self.env |= {"STREW_AT": str(self.address), "STREW_FLEET_KEY": self.key.text}
+        self._stack = contextlib.ExitStack()
+        fleet = self._stack.enter_context(Fleet(folder))
+        self.folder, self.key, self.address = folder, fleet.key, parse_address(fleet.at)
+        self.env = fleet.env | {"STREW_FLEET_KEY": self.key.text}
         self.process = subprocess.Popen(
             [
                 *(sys.executable, "-m", "bench.tracker.crowd", "--at", str(self.address)),
@@ -61,4 +54,4 @@ class Crowd:
         self.process.wait()
         assert self.process.stdout is not None
         self.process.stdout.close()
-        self.serve.stop()
+        self._stack.close()

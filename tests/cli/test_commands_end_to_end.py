@@ -15,69 +15,25 @@ from typing import Any
 import pytest
 
 from strew.net.ports.port import Port
+from tests.cli.followed import fleet_with_node
 from tests.cli.terminals import OnTerminal
-from tests.support.ports import own_port
-from tests.support.processes import Done, Running, call, environment, run, until
+from tests.support.machines import Fleet
+from tests.support.processes import run, until
 
 SIZE_BYTES = 3_000_000
 
 
-class Fleet:
-    """A serve and a node that follows `app:*`, and commands beside them."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.home = folder / "home"
-        self.home.mkdir()
-        self.env = environment(self.home)
-        self.started: list[Running] = []
-        self.serve = self.start("serve", "--listen", f"127.0.0.1:{own_port()}")
-        self.at = f"127.0.0.1:{self.serve.event('listening')['port']}"
-        self.env["STREW_AT"] = self.at
-        self.node = self.start_node("one")
-
-    def start(self, *words: str) -> Running:
-        """Start a command that will be stopped with the fleet, should it run then."""
-        self.started.append(Running(*words, env=self.env, cwd=self.folder))
-        return self.started[-1]
-
-    def start_node(self, name: str) -> Running:
-        node = self.start(
-            *("node", "--join", self.at, "--follow", "app:*", "--into", name),
-            *("--data", f"{name}.data", "--listen", "127.0.0.1:0"),
-        )
-        me = node.event("listening")["node"]
-        until(lambda: me in {n["id"] for n in self.json("status")["nodes"]}, f"{name} to join")
-        return node
-
-    def run(self, *words: str, **environ: str) -> Done:
-        return call(*words, env=self.env | environ, cwd=self.folder)
-
-    def json(self, *words: str) -> dict[str, Any]:
-        """The result of a command that works."""
-        done = self.run(*words, "--json")
-        assert done.code == 0, done.out + done.err
-        assert done.final["type"] == "result"
-        return done.final
-
-    def stop(self) -> None:
-        for running in reversed(self.started):
-            running.stop()
-
-
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    fleet = Fleet(tmp_path_factory.mktemp("fleet"))
-    yield fleet
-    fleet.stop()
+    with fleet_with_node(tmp_path_factory.mktemp("fleet")) as fleet:
+        yield fleet
 
 
 @pytest.fixture
 def own_fleet(tmp_path: Path) -> Iterator[Fleet]:
     """A fleet that the test may stop."""
-    fleet = Fleet(tmp_path)
-    yield fleet
-    fleet.stop()
+    with fleet_with_node(tmp_path) as fleet:
+        yield fleet
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +52,7 @@ def second(fleet: Fleet, published: dict[str, Any]) -> dict[str, Any]:
     changed[1_500_000:1_500_010] = b"0123456789"
     (fleet.folder / "new").mkdir()
     (fleet.folder / "new/app.bin").write_bytes(changed)
-    return fleet.json("push", "new/app.bin", "app:2", "--wait")
+    return fleet.ask("push", "new/app.bin", "app:2", "--wait")
 
 
 def same_content(one: Path, other: Path) -> bool:
@@ -107,9 +63,7 @@ def test_serve_says_first_how_to_join(fleet: Fleet) -> None:
     listening = fleet.serve.events[0]
     assert listening["type"] == "listening"
     key = (fleet.home / ".local/share/strew/serve/fleet.key").read_text().strip()
-    publisher = fleet.json(
-        "key", "show", str(fleet.home / ".local/share/strew/serve/publisher.key")
-    )
+    publisher = fleet.ask("key", "show", str(fleet.home / ".local/share/strew/serve/publisher.key"))
     assert listening["publisher"] == publisher["key"]
     assert listening["join"] == (
         f"STREW_FLEET_KEY={key} strew node --join {fleet.at} --trust {publisher['key']} "
@@ -125,15 +79,15 @@ def test_a_push_reaches_its_followers(fleet: Fleet, published: dict[str, Any]) -
     assert (published["nodes_done"], published["nodes_failed"]) == (1, 0)
     assert 0 < published["seconds_median"] <= published["seconds_last"]
     assert published["origin_sent_ratio"] == pytest.approx(1.0, abs=0.01)
-    ended = fleet.node.event("transfer", reference="app:1")
+    ended = fleet.machines["one"].running.event("transfer", reference="app:1")
     assert ended["path"] == str(fleet.folder / "one/app.bin")
     assert (ended["fetched_bytes"], ended["reused_bytes"]) == (SIZE_BYTES, 0)
     assert ended["from_origin_ratio"] > 0.9
 
 
 def test_a_second_name_costs_nothing(fleet: Fleet, published: dict[str, Any]) -> None:
-    by_id = fleet.json("push", published["artifact"], "other:1")
-    again = fleet.json("push", "app.bin", "other:2")
+    by_id = fleet.ask("push", published["artifact"], "other:1")
+    again = fleet.ask("push", "app.bin", "other:2")
     assert by_id["artifact"] == again["artifact"] == published["artifact"]
     assert by_id["new_bytes"] == again["new_bytes"] == 0
 
@@ -143,7 +97,10 @@ def test_a_new_version_replaces_the_file_and_fetches_what_changed(
 ) -> None:
     assert second["new_bytes"] < 0.15 * SIZE_BYTES
     assert same_content(fleet.folder / "one/app.bin", fleet.folder / "new/app.bin")
-    assert fleet.node.event("transfer", reference="app:2")["reused_bytes"] > 0.85 * SIZE_BYTES
+    assert (
+        fleet.machines["one"].running.event("transfer", reference="app:2")["reused_bytes"]
+        > 0.85 * SIZE_BYTES
+    )
 
 
 @pytest.mark.slow
@@ -158,7 +115,7 @@ def test_get_fetches_and_run_again_repairs(fleet: Fleet, published: dict[str, An
     content = target.read_bytes()
     assert content == (fleet.folder / "app.bin").read_bytes()
     target.write_bytes(content[:1000] + b"x" + content[1001:])
-    second = fleet.json("get", published["artifact"], "--output", "got.bin")
+    second = fleet.ask("get", published["artifact"], "--output", "got.bin")
     assert 0 < second["fetched_bytes"] < 0.2 * SIZE_BYTES
     assert target.read_bytes() == content
     leftovers = [name for name in os.listdir(fleet.folder) if name.startswith(".strew")]
@@ -171,14 +128,14 @@ def test_get_fetches_and_run_again_repairs(fleet: Fleet, published: dict[str, An
 def test_get_replaces_what_it_put_there_and_nothing_else(
     fleet: Fleet, second: dict[str, Any]
 ) -> None:
-    fleet.json("get", "app:1", "-o", "mine.bin")
+    fleet.ask("get", "app:1", "-o", "mine.bin")
     before = set(os.listdir(fleet.folder))
-    assert fleet.json("get", "app:2", "-o", "mine.bin")["notes"] == []
+    assert fleet.ask("get", "app:2", "-o", "mine.bin")["notes"] == []
     assert set(os.listdir(fleet.folder)) == before
     mine = fleet.folder / "mine.bin"
     mine.unlink()
     mine.write_text("a letter")
-    done = fleet.run("get", "app:2", "-o", "mine.bin")
+    done = fleet.call_plain("get", "app:2", "-o", "mine.bin")
     assert same_content(mine, fleet.folder / "new/app.bin")
     (kept,) = fleet.folder.glob(".before-strew/*/mine.bin")
     assert kept.read_text() == "a letter" and f".before-strew/{kept.parent.name}: 8 B" in done.err
@@ -190,9 +147,9 @@ def test_a_node_that_was_named_and_has_not_got_it_is_named(
     fleet: Fleet, published: dict[str, Any]
 ) -> None:
     (fleet.folder / "other").write_text("not followed")
-    fleet.json("push", "other", "other:latest")
-    node = f"127.0.0.1:{fleet.node.event('listening')['port']}"
-    done = fleet.run("get", "other", "--from", node, "--json")
+    fleet.ask("push", "other", "other:latest")
+    node = f"127.0.0.1:{fleet.machines['one'].port}"
+    done = fleet.call("get", "other", "--from", node)
     assert done.code == 3 and f"{node} does not have other:latest" in done.final["message"]
 
 
@@ -217,7 +174,7 @@ def test_a_get_that_was_interrupted_goes_on_where_it_was(
     assert slow.events[-1]["type"] == "error" and slow.events[-1]["code"] == "interrupted"
     assert slow.errors == ""
     assert not (fleet.folder / f"slow-{number}.bin").exists()
-    assert fleet.json(*words)["reused_bytes"] > 0
+    assert fleet.ask(*words)["reused_bytes"] > 0
     assert same_content(fleet.folder / f"slow-{number}.bin", fleet.folder / "app.bin")
 
 
@@ -246,7 +203,7 @@ def test_a_push_that_waits_is_drawn_on_a_terminal(fleet: Fleet) -> None:
 
 def test_status_shows_what_members_tell_each_other(fleet: Fleet, published: dict[str, Any]) -> None:
     def both() -> list[set[tuple[str, bool, int]]]:
-        reports = [fleet.json("status", "app:1", *words) for words in ((), ("--trackerless",))]
+        reports = [fleet.ask("status", "app:1", *words) for words in ((), ("--trackerless",))]
         # by gossip nodes are left out that have a later version in its place
         return [
             {
@@ -262,17 +219,17 @@ def test_status_shows_what_members_tell_each_other(fleet: Fleet, published: dict
         return by_tracker == by_gossip
 
     until(alike, "members to tell what the tracker knows")
-    fleet_of = fleet.json("status", "--trackerless")["nodes"]
-    assert {node["id"] for node in fleet_of} == {n["id"] for n in fleet.json("status")["nodes"]}
-    assert fleet.run("status", "nobody:1", "--trackerless", "--json").code == 3
+    fleet_of = fleet.ask("status", "--trackerless")["nodes"]
+    assert {node["id"] for node in fleet_of} == {n["id"] for n in fleet.ask("status")["nodes"]}
+    assert fleet.call("status", "nobody:1", "--trackerless").code == 3
 
 
 @pytest.mark.slow
 def test_get_goes_where_it_is_reported(fleet: Fleet, published: dict[str, Any]) -> None:
     (fleet.folder / "here").mkdir()
-    assert fleet.json("get", "app:1", "-o", "here")["path"] == str(fleet.folder / "here/app.bin")
+    assert fleet.ask("get", "app:1", "-o", "here")["path"] == str(fleet.folder / "here/app.bin")
     link = f"strew://{fleet.at}/app:1"
-    done = fleet.run("get", link, "-o", "here/", "--quiet", STREW_AT="127.0.0.1:1")
+    done = fleet.call_plain("get", link, "-o", "here/", "--quiet", STREW_AT="127.0.0.1:1")
     assert (done.code, done.out, done.err) == (0, f"{fleet.folder}/here/app.bin\n", "")
     piped = subprocess.run(
         [sys.executable, "-m", "strew", "get", "app:1", "-o", "-"],
@@ -283,7 +240,7 @@ def test_get_goes_where_it_is_reported(fleet: Fleet, published: dict[str, Any]) 
         check=True,
     )
     assert piped.stdout == (fleet.folder / "app.bin").read_bytes()
-    from_node = fleet.json("get", "app:1", "-o", "from.bin", "--from", fleet.at)
+    from_node = fleet.ask("get", "app:1", "-o", "from.bin", "--from", fleet.at)
     assert from_node["from_origin_ratio"] == 1.0
 
 
@@ -296,20 +253,20 @@ def test_a_folder_arrives_whole_and_leaves_other_files(fleet: Fleet) -> None:
     (tree / "bin/tool").chmod(0o750)
     (tree / "empty").touch()
     (tree / "link").symlink_to("bin/tool")
-    fleet.json("push", "tree", "tree:1")
-    assert fleet.json("get", "tree:1", "-o", "copy")["path"] == str(fleet.folder / "copy")
+    fleet.ask("push", "tree", "tree:1")
+    assert fleet.ask("get", "tree:1", "-o", "copy")["path"] == str(fleet.folder / "copy")
     assert os.readlink(fleet.folder / "copy/link") == "bin/tool"
     assert (fleet.folder / "copy/bin/tool").stat().st_mode & 0o777 == 0o750
     (fleet.folder / "mine").mkdir()
     (fleet.folder / "mine/precious").touch()
-    fleet.json("get", "tree:1", "-o", "mine")
+    fleet.ask("get", "tree:1", "-o", "mine")
     assert sorted(os.listdir(fleet.folder / "mine")) == ["bin", "empty", "link", "precious"]
     (fleet.folder / "copy/bin/tool").chmod(0o700)
-    broken = fleet.run("verify", "copy", "--as", "tree:1", "--json")
+    broken = fleet.call("verify", "copy", "--as", "tree:1")
     assert broken.code == 4
     assert broken.final["differences"] == ["bin/tool: mode 700, should be 750"]
-    assert fleet.json("verify", "copy", "--as", "tree:1", "--repair")["repaired"]
-    assert fleet.json("verify", "copy", "--as", "tree:1")["intact"]
+    assert fleet.ask("verify", "copy", "--as", "tree:1", "--repair")["repaired"]
+    assert fleet.ask("verify", "copy", "--as", "tree:1")["intact"]
 
 
 @pytest.mark.slow
@@ -318,21 +275,21 @@ def test_verify_sees_and_repairs_damage_beside_a_running_node(
     fleet: Fleet, second: dict[str, Any]
 ) -> None:
     target = fleet.folder / "one/app.bin"
-    intact = fleet.json("verify", "app:2", "--data", "one.data")
+    intact = fleet.ask("verify", "app:2", "--data", "one.data")
     assert intact["intact"] and intact["path"] == str(target)
     content = target.read_bytes()
     with target.open("r+b") as file:
         file.seek(2_000_000)
         file.write(b"rot")
-    done = fleet.run("verify", "one/app.bin", "--data", "one.data", "--json")
+    done = fleet.call("verify", "one/app.bin", "--data", "one.data")
     assert done.code == 4
     assert 1 <= len(done.final["bad_chunks"]) <= 2
-    verified = fleet.run("verify", "one/app.bin", "--data", "one.data")
+    verified = fleet.call_plain("verify", "one/app.bin", "--data", "one.data")
     assert (
         verified.code == 4
         and "strew: 'one/app.bin' differs from the published version" in verified.err
     )
-    repaired = fleet.json("verify", "one/app.bin", "--data", "one.data", "--repair")
+    repaired = fleet.ask("verify", "one/app.bin", "--data", "one.data", "--repair")
     assert 0 < repaired["fetched_bytes"] < 0.2 * SIZE_BYTES
     assert target.read_bytes() == content
 
@@ -340,31 +297,31 @@ def test_verify_sees_and_repairs_damage_beside_a_running_node(
 @pytest.mark.slow
 @pytest.mark.story
 def test_ls_show_and_status_tell_what_there_is(fleet: Fleet, published: dict[str, Any]) -> None:
-    names = {row["reference"]: row for row in fleet.json("ls")["names"]}
+    names = {row["reference"]: row for row in fleet.ask("ls")["names"]}
     assert names["app:1"]["artifact"] == published["artifact"]
-    assert "app:1" in fleet.run("ls").out
-    shown = fleet.json("show", "app:1")
+    assert "app:1" in fleet.call_plain("ls").out
+    shown = fleet.ask("show", "app:1")
     assert shown["entries"][0]["path"] == "app.bin" and shown["chunks"] == published["chunks"]
-    assert "-rw-r--r--  2.86 MiB  app.bin" in fleet.run("show", published["artifact"]).out
+    assert "-rw-r--r--  2.86 MiB  app.bin" in fleet.call_plain("show", published["artifact"]).out
     publisher = fleet.serve.events[0]["publisher"]
     for key, trusted in (((), [False, True]), (("--trust", publisher), [True, False])):
-        shown = fleet.json("show", "app:1", *key)
+        shown = fleet.ask("show", "app:1", *key)
         for signers in (shown["signers"], shown["manifest_signers"]):
             assert [(signer["trusted"], signer["member"]) for signer in signers] == [
                 (trusted[0], False),
                 (trusted[1], True),
             ]
-    assert "(trusted)" in fleet.run("show", "app:1", "--trust", publisher).out
-    swarm = fleet.json("status", "app:1")
+    assert "(trusted)" in fleet.call_plain("show", "app:1", "--trust", publisher).out
+    swarm = fleet.ask("status", "app:1")
     assert swarm["nodes"][0]["origin"] and swarm["nodes"][0]["state"] == "seeding"
-    assert "origin" in fleet.run("status", "app:1").out
-    assert len(fleet.json("status")["nodes"]) >= 2
+    assert "origin" in fleet.call_plain("status", "app:1").out
+    assert len(fleet.ask("status")["nodes"]) >= 2
 
 
 def test_the_address_that_show_prints_is_enough_for_curl(
     fleet: Fleet, published: dict[str, Any]
 ) -> None:
-    (address,) = fleet.json("show", "app:1", "--url")["urls"]
+    (address,) = fleet.ask("show", "app:1", "--url")["urls"]
     content = (fleet.folder / "app.bin").read_bytes()
     with urllib.request.urlopen(address, timeout=90) as answer:
         assert answer.read() == content
@@ -378,7 +335,7 @@ def test_the_address_that_show_prints_is_enough_for_curl(
 
 
 def test_doctor_sees_that_it_shares(fleet: Fleet, published: dict[str, Any]) -> None:
-    done = fleet.run("doctor", "--json", "--listen", "127.0.0.1:0")
+    done = fleet.call("doctor", "--listen", "127.0.0.1:0")
     (sharing,) = [f for f in done.final["findings"] if f["check"] == "sharing"]
     assert sharing["level"] == "ok" and fleet.at in sharing["detail"]
 
@@ -391,7 +348,7 @@ def test_a_rollback_is_a_new_version_like_any_other(own_fleet: Fleet) -> None:
     for tag, versions in (("1", content), ("2", content[:-1] + b"x"), ("3", content)):
         (tmp_path / "app").write_bytes(versions)
         words = ("push", "app", f"app:{tag}", "--wait")
-        assert fleet.json(*words)["nodes_done"] == 1
+        assert fleet.ask(*words)["nodes_done"] == 1
         assert same_content(tmp_path / "one/app", tmp_path / "app")
 
 
@@ -407,7 +364,7 @@ def test_a_push_from_behind_a_firewall_goes_over_the_connection_it_makes(
 
     monkeypatch.setattr(Port, "listen", listen_in_vain)
     (fleet.folder / "walled").write_bytes(random.Random(7).randbytes(300_000))
-    assert fleet.json("push", "walled", "walled:1")["new_bytes"] == 300_000
+    assert fleet.ask("push", "walled", "walled:1")["new_bytes"] == 300_000
 
 
 @pytest.mark.slow
@@ -444,23 +401,23 @@ def test_get_stays_until_it_is_told_to_end(fleet: Fleet, published: dict[str, An
 def test_each_refusal_has_its_exit_code(
     fleet: Fleet, published: dict[str, Any], words: tuple[str, ...], code: int, kind: str
 ) -> None:
-    done = fleet.run(*words, "--json")
+    done = fleet.call(*words)
     assert (done.code, done.final["type"], done.final.get("code")) == (code, "error", kind)
     assert "\n" not in done.final["message"]
 
 
 def test_a_second_agent_on_one_folder_is_refused(fleet: Fleet) -> None:
     words = ("node", "--join", fleet.at, "--data", "one.data", "--listen", "127.0.0.1:0")
-    done = fleet.run(*words, "--json")
+    done = fleet.call(*words)
     assert done.code == 7 and "in use by another strew" in done.final["message"]
-    gc = fleet.run("gc", "--data", "one.data", "--dry-run", "--json")
+    gc = fleet.call("gc", "--data", "one.data", "--dry-run")
     assert gc.code == 0 and gc.final["artifacts"] == []
 
 
 def test_a_taken_port_is_reported(fleet: Fleet) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        done = fleet.run("serve", "--listen", address, "--data", "spare", "--json")
+        done = fleet.call("serve", "--listen", address, "--data", "spare")
     assert done.code == 5 and address in done.final["message"]
 
 
@@ -469,21 +426,22 @@ def test_a_taken_port_is_reported(fleet: Fleet) -> None:
 def test_services_end_with_a_result_and_go_on_where_they_were(own_fleet: Fleet) -> None:
     fleet, tmp_path = own_fleet, own_fleet.folder
     (tmp_path / "app").write_bytes(random.Random(3).randbytes(200_000))
-    artifact = fleet.json("push", "app", "app:1", "--wait")["artifact"]
-    assert fleet.node.stop(signal.SIGINT) == 130
+    artifact = fleet.ask("push", "app", "app:1", "--wait")["artifact"]
+    node = fleet.machines["one"]
+    assert node.running.stop(signal.SIGINT) == 130
     assert fleet.serve.stop() == 0
-    for running in (fleet.node, fleet.serve):
+    for running in (node.running, fleet.serve):
         assert running.events[-1]["type"] == "result"
         assert "Traceback" not in running.errors
     (tmp_path / "one/app").unlink()
     fleet.serve = fleet.start("serve", "--listen", fleet.at)
     fleet.serve.event("listening")
-    fleet.node = fleet.start_node("one")
-    fleet.node.event("transfer", reference="app:1")
+    node.start()
+    node.running.event("transfer", reference="app:1")
     assert (tmp_path / "one/app").read_bytes() == (tmp_path / "app").read_bytes()
-    fleet.stop()
-    dropped = fleet.json("gc", "--limit", "0")
+    assert node.running.stop() == fleet.serve.stop() == 0
+    dropped = fleet.ask("gc", "--limit", "0")
     assert dropped["artifacts"] == []  # what serve is the origin of is pinned
-    (held,) = fleet.json("gc", artifact)["artifacts"]
+    (held,) = fleet.ask("gc", artifact)["artifacts"]
     assert held["kind"] == "held"
     assert not list((fleet.home / ".local/share/strew/serve/held").iterdir())

@@ -14,9 +14,10 @@ from strew.cli.checks import machine
 from strew.cli.commands import verify
 from strew.errors import UnavailableError, UsageError
 from strew.settings.config import load
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
 from tests.support.ports import own_port
 from tests.support.processes import call, environment
+from tests.support.trees import make_file
 
 WITHOUT_ED25519 = """openssl_conf = settings
 [settings]
@@ -29,8 +30,8 @@ SignatureAlgorithms = ECDSA+SHA256:rsa_pss_rsae_sha256
 
 
 @pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
-    with Members(tmp_path_factory.mktemp("fleet")) as members:
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    with Fleet(tmp_path_factory.mktemp("fleet"), empty=True) as members:
         serve = members.tracker("serve")
         members.env["STREW_AT"] = serve.at
         for tag in (1, 2):
@@ -59,7 +60,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
         ("ls --config _", "--config"),
     ],
 )
-def test_an_empty_argument_is_refused(fleet: Members, line: str, named: str) -> None:
+def test_an_empty_argument_is_refused(fleet: Fleet, line: str, named: str) -> None:
     done = fleet.call(*("" if word == "_" else word for word in line.split()))
     assert done.code == 2, done.out
     assert named in done.final["message"] and "empty" in done.final["message"]
@@ -69,7 +70,7 @@ def test_an_empty_argument_is_refused(fleet: Members, line: str, named: str) -> 
     "line",
     ["rm other:1", "verify other:1", "forget other", "evict other", "token revoke other"],
 )
-def test_an_unknown_name_is_not_found(fleet: Members, line: str) -> None:
+def test_an_unknown_name_is_not_found(fleet: Fleet, line: str) -> None:
     done = fleet.call(*line.split())
     assert done.code == 3, done.out
     assert len(fleet.machines["serve"].api.json("names")) >= 2
@@ -86,21 +87,21 @@ def test_an_empty_flag_still_clears_a_list_where_that_means_none(tmp_path: Path)
 
 @pytest.mark.parametrize("given", [{"include": []}, {"include": ""}, {"trust": ""}, {"config": ""}])
 def test_python_refuses_empty_arguments_too(
-    fleet: Members, tmp_path: Path, given: dict[str, Any]
+    fleet: Fleet, tmp_path: Path, given: dict[str, Any]
 ) -> None:
     with pytest.raises(UsageError):
         strew.get("app:1", tmp_path, at=fleet.env["STREW_AT"], fleet_key=fleet.key, **given)
 
 
 @pytest.mark.parametrize("query", ["kinds=", "kinds=,", "artifact="])
-def test_an_empty_query_does_not_select_all_events(fleet: Members, query: str) -> None:
+def test_an_empty_query_does_not_select_all_events(fleet: Fleet, query: str) -> None:
     with pytest.raises(urllib.error.HTTPError, match="400") as refused:
         fleet.machines["serve"].api.bytes(f"/api/v1/events?{query}")
     refused.value.close()
 
 
 def test_an_outage_does_not_have_verify_repair_a_file_to_another_version(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert fleet.call("get", "app:1", "-o", "app").code == 0
     before = (fleet.folder / "app").read_bytes()
@@ -120,7 +121,7 @@ def test_an_outage_does_not_have_verify_repair_a_file_to_another_version(
 
 
 def test_rm_warns_if_it_cannot_ask_for_other_names(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: object) -> None:
         raise UnavailableError("too many requests")
@@ -148,7 +149,7 @@ def test_doctor_reports_a_disk_that_refuses_a_write(
 def test_machines_without_ed25519_share_a_fleet_with_others(tmp_path: Path) -> None:
     (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519)
     wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         at = members.tracker("serve", wrapped=wrapped).at
         node = members.member("node", by=[at], follow="app:*")
         path = make_file(tmp_path / "app.bin", 1000)
@@ -162,7 +163,7 @@ def test_machines_without_ed25519_share_a_fleet_with_others(tmp_path: Path) -> N
 def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
     (tmp_path / "openssl.cnf").write_text(WITHOUT_ED25519.replace("ECDSA+SHA256:", ""))
     wrapped = ("env", f"OPENSSL_CONF={tmp_path}/openssl.cnf")
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         at = members.tracker("serve").at
         error = members.start("ls", "--at", at, wrapped=wrapped).event("error")
         assert error["message"].startswith(f"tracker {at}: TLS failed: ")
@@ -175,7 +176,7 @@ def test_a_failed_handshake_gives_the_reason_of_openssl(tmp_path: Path) -> None:
         assert not any("no strew process" in detail for detail in details)
 
 
-def test_a_push_names_the_flags_that_do_nothing_for_its_source(fleet: Members) -> None:
+def test_a_push_names_the_flags_that_do_nothing_for_its_source(fleet: Fleet) -> None:
     path = make_file(fleet.folder / "in/flags", 1000, 3)
     of_path = fleet.call("push", str(path), "flags:1", "--follow-links")
     by_id = fleet.call("push", of_path.final["artifact"], "flags:2", "--follow-links")

@@ -12,8 +12,8 @@ import pytest
 
 from strew.content.digest import artifact_id_of
 from tests.support.machines import Fleet
-from tests.support.members import make_file
 from tests.support.processes import Running, until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

@@ -34,7 +34,7 @@ from tests.cluster.release import (
     Release,
     installed,
 )
-from tests.support.members import make_file
+from tests.support.trees import make_file
 from tests.upgrade.released import LAST, LAST_COMMIT
 
 pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]

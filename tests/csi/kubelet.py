@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 
 from strew.store.system.mounts import mounts
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 
 NAMESPACE = (
     'mount --bind "$0" "$0"; mount --make-shared "$0"; mkdir "$0/pods" "$0/plugins_registry"; '
@@ -43,7 +43,7 @@ def publish_request(
 class Kubelet:
     """Each pod has one volume, which has the name of the pod."""
 
-    def __init__(self, fleet: Members, node: Process, folder: Path, pid: int) -> None:
+    def __init__(self, fleet: Fleet, node: Machine, folder: Path, pid: int) -> None:
         self._fleet, self._node, self._pid = fleet, node, pid
         self.folder = folder
         self.known_as = folder
@@ -118,7 +118,7 @@ class Kubelet:
 
 
 @contextlib.contextmanager
-def kubelet_of(fleet: Members, node: Process) -> Iterator[Kubelet]:
+def kubelet_of(fleet: Fleet, node: Machine) -> Iterator[Kubelet]:
     """Its folder has a short path, since it holds a socket."""
     with tempfile.TemporaryDirectory() as folder:
         fleet.env["TMPDIR"] = folder  # for what a killed driver leaves

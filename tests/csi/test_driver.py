@@ -16,26 +16,26 @@ pytestmark = [pytest.mark.slow, pytest.mark.system]
 grpc = pytest.importorskip("grpc")
 
 from tests.csi.kubelet import Kubelet, kubelet_of  # noqa: E402
-from tests.support.members import Members  # noqa: E402
+from tests.support.machines import Fleet  # noqa: E402
 from tests.support.processes import until  # noqa: E402
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
     if os.geteuid() != 0 or subprocess.run(["unshare", "--mount", "true"]).returncode:
         pytest.skip("only root can mount")
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.member("node", by=[fleet.tracker("serve").at])
         yield fleet
 
 
 @pytest.fixture
-def kubelet(fleet: Members) -> Iterator[Kubelet]:
+def kubelet(fleet: Fleet) -> Iterator[Kubelet]:
     with kubelet_of(fleet, fleet.machines["node"]) as kubelet:
         yield kubelet
 
 
-def push(fleet: Members, reference: str, text: str, *, is_private: bool = False) -> None:
+def push(fleet: Fleet, reference: str, text: str, *, is_private: bool = False) -> None:
     weights = fleet.folder / "source/model/shards/weights"
     weights.parent.mkdir(parents=True, exist_ok=True)
     weights.write_text(text)
@@ -49,9 +49,7 @@ def weights_of(kubelet: Kubelet, pod: str) -> str:
 
 
 @pytest.mark.guard("A pod mounts only allowed names")
-def test_pods_share_one_copy_that_all_read_and_none_changes(
-    fleet: Members, kubelet: Kubelet
-) -> None:
+def test_pods_share_one_copy_that_all_read_and_none_changes(fleet: Fleet, kubelet: Kubelet) -> None:
     node = fleet.machines["node"]
     push(fleet, "model:1", "open")
     push(fleet, "public:1", "private", is_private=True)
@@ -93,7 +91,7 @@ def test_pods_share_one_copy_that_all_read_and_none_changes(
 
 
 def test_a_driver_is_ready_when_the_kubelet_has_it_and_mounts_behind_a_link(
-    fleet: Members, kubelet: Kubelet
+    fleet: Fleet, kubelet: Kubelet
 ) -> None:
     assert kubelet.readiness() != "ready"
     kubelet.register()
@@ -115,7 +113,7 @@ def test_a_driver_is_ready_when_the_kubelet_has_it_and_mounts_behind_a_link(
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in (2, 3, 4))])
 def test_calls_may_be_repeated_overlap_and_be_interrupted(
-    fleet: Members, kubelet: Kubelet, seed: int
+    fleet: Fleet, kubelet: Kubelet, seed: int
 ) -> None:
     rng, node = random.Random(seed), fleet.machines["node"]
     tags = {pod: str(number % 3) for number, pod in enumerate("abcdef")}

@@ -19,8 +19,8 @@ from strew_experiments.lab.network import Host
 from tests.deploy.scraping import DEPLOY, Prometheus
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 RULES = (DEPLOY / "prometheus/alerts.yml").read_text()
 MANUAL = (DEPLOY.parent / "docs/monitoring.md").read_text()

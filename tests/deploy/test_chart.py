@@ -30,9 +30,10 @@ from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
 from strew.version import VERSION
 from tests.deploy.scraping import DEPLOY
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
 from tests.support.processes import environment, run, until
 from tests.support.programs import program
+from tests.support.trees import make_file
 from tests.upgrade.released import source
 
 pytestmark = pytest.mark.system
@@ -651,7 +652,7 @@ def test_init_containers_give_a_pod_several_models_that_all_can_read(
     example: Path, tmp_path: Path
 ) -> None:
     volume = tmp_path / "volume"
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
 
         def fetch(reference: str, **access: str) -> subprocess.CompletedProcess[str]:
@@ -687,7 +688,7 @@ def test_init_containers_give_a_pod_several_models_that_all_can_read(
 def test_serve_starts_on_a_volume_that_was_opened_to_the_group(tmp_path: Path) -> None:
     """The kubelet did that for each new pod of earlier charts."""
     file = make_file(tmp_path / "source/tree/file", 100_000)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         publisher = serve.running.event("listening")["publisher"]
         fleet.publish(file.parent, "app:1", serve)
@@ -725,7 +726,7 @@ def test_the_runtime_has_the_mirror_only_while_the_node_answers(tmp_path: Path) 
             and (hosts / "quay.io/hosts.toml").read_text() == theirs
         )
 
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", "registry.example")
         _, pod = pods({"mirror": {"enabled": True}, "node": {"port": node.port}})
         container = pod["containers"][1]

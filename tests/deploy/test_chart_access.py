@@ -15,7 +15,8 @@ from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.security.access.tokens import DAY_S, id_of
 from strew.security.fleet_state import STATE_FILE, state_in
 from tests.deploy.test_chart import pods
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -24,7 +25,7 @@ class Container:
     """One life of the container `access`. `secret` has the texts in its Secret."""
 
     def __init__(
-        self, fleet: Members, serve: Process, secret: dict[str, str], *, is_locked: bool
+        self, fleet: Fleet, serve: Machine, secret: dict[str, str], *, is_locked: bool
     ) -> None:
         self.secret, self.may_write, self.ahead_days = secret, True, 0
         self._fleet, self._serve, self._ready = fleet, serve, fleet.folder / "ready"
@@ -70,7 +71,7 @@ class Container:
 def test_the_fleet_is_encrypted_and_its_secret_always_gets_a_valid_token(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve, secret = fleet.tracker("serve"), dict[str, str]()
         assert serve.running.stop() == 0
         (serve.data / STATE_FILE).unlink()  # as after an upgrade
@@ -122,7 +123,7 @@ def test_the_fleet_is_encrypted_and_its_secret_always_gets_a_valid_token(
 def test_a_restarted_node_follows_a_tracker_that_has_lost_its_volume(
     is_locked: bool, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve, secret = fleet.tracker("serve"), dict[str, str]()
 
         def fill_secret() -> None:

@@ -26,8 +26,8 @@ from tests.deploy.scraping import DEPLOY, Prometheus
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.liars import Garbled, Liars
 from tests.support.machines import Fleet
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.system
 

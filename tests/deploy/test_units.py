@@ -25,9 +25,8 @@ from strew.settings.keys import KEYS
 from tests.mirrors.registry import NODE, Registry, docker_config, image, layer
 from tests.security.certificates.issued import Issuer
 from tests.support.machines import Api
-from tests.support.members import make_file
 from tests.support.processes import call, environment, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 from tests.support.users import as_user
 
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"

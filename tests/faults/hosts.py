@@ -11,8 +11,7 @@ from strew.fleet_key import FleetKey
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import BRIDGE, SWITCH, Bench, Host, open_bench
-from tests.support.machines import Api, Flags
-from tests.support.members import Members, Process
+from tests.support.machines import Api, Flags, Fleet, Machine
 from tests.support.processes import Running
 
 PUSHED_WITHIN_S = 30.0
@@ -45,27 +44,28 @@ class Inside(Api):
             return super().bytes(path, data)
 
 
-class Machines(Members):
+class Machines(Fleet):
     """A fleet whose processes have a machine each: namespaces on one switch."""
 
     def __init__(self, folder: Path, bench: Bench) -> None:
-        super().__init__(folder)
+        super().__init__(folder, empty=True)
         self.bench = bench
         self._hosts = {host.address: host for host in bench.hosts}
 
-    def api_of(self, process: Process) -> Api:
-        return Inside(self._hosts[process.host], process.port, self.key)
+    def api_of(self, machine: Machine) -> Api:
+        return Inside(self._hosts[machine.host], machine.port, self.key)
 
     def on(self, number: int) -> dict[str, Any]:
         """Where to start a process."""
         host = self.bench.hosts[number]
         return {"host": host.address, "wrapped": self.bench.wrapping(host)}
 
-    def start(self, *words: str, wrapped: Flags = ()) -> Running:
+    def start(self, *words: str, wrapped: Flags = (), **options: Any) -> Running:
         """Start a command: on the first machine, if no other is named."""
-        return super().start(*words, wrapped=wrapped or self.bench.wrapping(self.bench.origin))
+        wrapped = wrapped or self.bench.wrapping(self.bench.origin)
+        return super().start(*words, wrapped=wrapped, **options)
 
-    def publish(self, path: Path, reference: str, at: Process) -> ArtifactId:
+    def publish(self, path: Path, reference: str, at: Machine) -> ArtifactId:
         wrapped = self.bench.wrapping(self._hosts[at.host])
         push = self.start("push", str(path), reference, "--at", at.at, wrapped=wrapped)
         return ArtifactId(push.event("result", within_s=PUSHED_WITHIN_S)["artifact"])

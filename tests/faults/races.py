@@ -17,9 +17,8 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from tests.faults.liars import Liar
 from tests.support.machines import Api, Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 from tests.virtual.world import virtual_world
 
 WITHIN_B = 6.0

@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.machines import Fleet
-from tests.support.members import make_file
 from tests.support.promises import Measured
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

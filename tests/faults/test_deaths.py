@@ -13,7 +13,7 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.node.participation import STARVED_AFTER_S, ranges_of
 from tests.faults.races import Races, undisturbed_s
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -32,8 +32,8 @@ GONE_S, GONE_COSTS_S = 60.0, 75.0
 class Fellowship(Races):
     """A tracker, a node at which files are published, and machines that fetch them."""
 
-    tracker: Process
-    origin: Process
+    tracker: Machine
+    origin: Machine
 
     def out(self, manifest: Manifest) -> set[int]:
         """Chunks that any machine has beside the origin."""
@@ -46,7 +46,7 @@ class Fellowship(Races):
 
 @contextmanager
 def started(folder: Path) -> Iterator[Fellowship]:
-    with Members(folder) as fleet:
+    with Fleet(folder, empty=True) as fleet:
         tracker = fleet.tracker("tracker")
         origin = fleet.member("origin", "--rate-up", RATE, by=[tracker.at])
         by = [tracker.at, origin.at]
@@ -120,7 +120,7 @@ def test_an_origin_killed_half_out_and_back_after_a_minute(races: Fellowship) ->
     ranges = ranges_of(sum(1 << index for index in lacking))
     for machine in races.machines:
 
-        def says(machine: Process = machine) -> bool:  # type: ignore[assignment]
+        def says(machine: Machine = machine) -> bool:  # type: ignore[assignment]
             return str(machine.api.transfer(manifest.id)["reason"]).endswith(ranges)
 
         until(says, f"{machine.name} to say that it lacks {ranges}", 4 * STARVED_AFTER_S)

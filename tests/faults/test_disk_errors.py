@@ -19,10 +19,9 @@ from tests.faults.injection import strace
 from tests.store.makers import write_tree
 from tests.support.forks import Tracer
 from tests.support.machines import Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import until
 from tests.support.promises import Measured
-from tests.support.trees import differences, same_bytes
+from tests.support.trees import differences, make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -35,8 +35,8 @@ from strew.protocol.codec import (
 from strew.protocol.messages import PROTOCOL_VERSION, Have, Join, Nack, Request, Wire, swarm_key_of
 from tests.faults.wire import Link, WirePeer
 from tests.support.machines import Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.slow
 

@@ -25,9 +25,9 @@ from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import open_bench
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -50,18 +50,18 @@ NAMES = ("one", "two", "three", "four")
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
-    with Members(tmp_path) as fleet:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, empty=True) as fleet:
         yield fleet
 
 
-def start(fleet: Members, by: Sequence[str], *names: str) -> list[Process]:
+def start(fleet: Fleet, by: Sequence[str], *names: str) -> list[Machine]:
     """Start nodes that join by these addresses, and follow `app:*`."""
     return [fleet.member(name, "--rate-up", RATE, by=by, follow="app:*") for name in names]
 
 
 def all_have(
-    path: Path, artifact: ArtifactId, processes: Sequence[Process], within_s: float = WITHIN_S
+    path: Path, artifact: ArtifactId, processes: Sequence[Machine], within_s: float = WITHIN_S
 ) -> float:
     """Wait until these nodes have fetched a file, every byte of it; how long that took."""
     since_s = time.monotonic()
@@ -70,7 +70,7 @@ def all_have(
     return time.monotonic() - since_s
 
 
-def neighbours(node: Process, artifact: ArtifactId) -> set[str]:
+def neighbours(node: Machine, artifact: ArtifactId) -> set[str]:
     """Whom it is linked with for an artifact."""
     return {neighbour["id"] for neighbour in node.api.swarm(artifact)["neighbours"]}
 
@@ -80,7 +80,7 @@ def neighbours(node: Process, artifact: ArtifactId) -> set[str]:
 
 @pytest.mark.story
 @pytest.mark.virtual
-def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> None:
+def test_a_push_at_a_node_needs_no_tracker(fleet: Fleet, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES)
     fleet.all_know()
@@ -94,7 +94,7 @@ def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> No
 
 
 @pytest.mark.virtual
-def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_path: Path) -> None:
+def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Fleet, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES)
     fleet.all_know()
@@ -130,7 +130,7 @@ def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_pat
 
 @pytest.mark.story
 @pytest.mark.virtual
-def test_a_tracker_that_lost_everything_serves_again(fleet: Members, tmp_path: Path) -> None:
+def test_a_tracker_that_lost_everything_serves_again(fleet: Fleet, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES[:3])
     fleet.all_know()
@@ -158,7 +158,7 @@ def nobody() -> Iterator[str]:
 
 @pytest.mark.parametrize("dead", ["the first", "the second"])
 @pytest.mark.virtual
-def test_of_two_trackers_one_suffices(fleet: Members, tmp_path: Path, dead: str) -> None:
+def test_of_two_trackers_one_suffices(fleet: Fleet, tmp_path: Path, dead: str) -> None:
     tracker = fleet.tracker("tracker")
     with nobody() as absent:
         by = [absent, tracker.at] if dead == "the first" else [tracker.at, absent]
@@ -171,7 +171,7 @@ def test_of_two_trackers_one_suffices(fleet: Members, tmp_path: Path, dead: str)
 
 
 @pytest.mark.virtual
-def test_who_joins_by_a_node_hears_what_trackers_publish(fleet: Members, tmp_path: Path) -> None:
+def test_who_joins_by_a_node_hears_what_trackers_publish(fleet: Fleet, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker", "--rate-up", RATE)
     near = start(fleet, [tracker.at], *NAMES[:2])
     far = start(fleet, [near[0].at], *NAMES[2:])
@@ -282,7 +282,7 @@ def _anybody() -> Any:
 
 @pytest.mark.virtual
 def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     """It names closed ports, some that hang up, a machine of another fleet, and whoever asks."""
     honest = fleet.member("honest", "--rate-up", RATE)
@@ -341,7 +341,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
             runner.run(opening.__aexit__(None, None, None))
 
 
-def known(processes: Sequence[Process]) -> list[int]:
+def known(processes: Sequence[Machine]) -> list[int]:
     """How many nodes each of them says live."""
     return [len(process.api.json("nodes")) for process in processes]
 

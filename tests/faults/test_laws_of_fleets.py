@@ -35,8 +35,9 @@ from tests.faults.followed_folder import PATHS, Files, FollowedFolder
 from tests.faults.injection import strace
 from tests.faults.liars import KINDS, Liars
 from tests.store.makers import noise
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -55,12 +56,12 @@ class Story:
     """An origin and a node that follows app:*. By the seed the origin is a tracker or not, follows
     app:* too, or keeps one version only."""
 
-    def __init__(self, members: Members, seed: int) -> None:
+    def __init__(self, members: Fleet, seed: int) -> None:
         self.rng = random.Random(seed)
         self.members = members
         self.steps: list[str] = []
         self.keeps_one = seed % 4 == 3
-        starts: list[Callable[[], Process]] = [
+        starts: list[Callable[[], Machine]] = [
             lambda: members.member("origin"),
             lambda: members.tracker("origin"),
             lambda: members.member("origin", follow="app:*"),
@@ -189,8 +190,8 @@ class Story:
         self.start(self.node, *strace(log, f"trace={call}", inject, paths=[self.node.into]))
         self.into.untidy = True
 
-    def start(self, process: Process, *wrapped: str) -> None:
-        process._wrapped = wrapped
+    def start(self, process: Machine, *wrapped: str) -> None:
+        process.wrapped = wrapped
         process.start()
         if process is self.node:
             self.lives.append(process.running)
@@ -209,7 +210,7 @@ class Story:
 @contextlib.contextmanager
 def told(folder: Path, seed: int) -> Iterator[Story]:
     """Start a story, and check its end. A failure lists its steps."""
-    with Members(folder) as members:
+    with Fleet(folder, empty=True) as members:
         story = Story(members, seed)
         try:
             yield story
@@ -338,7 +339,7 @@ class Size(NamedTuple):
     memory_bytes: int
 
 
-def size_of(process: Process) -> Size:
+def size_of(process: Machine) -> Size:
     folder, is_file = Path(f"/proc/{process.running.process.pid}"), []
     for descriptor in (folder / "fd").iterdir():
         with contextlib.suppress(FileNotFoundError):  # closed meanwhile
@@ -347,7 +348,7 @@ def size_of(process: Process) -> Size:
     return Size(is_file.count(False), is_file.count(True), pages * os.sysconf("SC_PAGE_SIZE"))
 
 
-def harm(node: Process, rng: random.Random) -> None:
+def harm(node: Machine, rng: random.Random) -> None:
     print(node.name, fault := rng.choice(("killed", "frozen", "restarted")))
     if fault == "killed":
         node.kill()
@@ -362,7 +363,7 @@ def harm(node: Process, rng: random.Random) -> None:
 
 def test_faults_during_many_publications_leave_nothing_behind(tmp_path: Path) -> None:
     rng, lives = random.Random(1), defaultdict(list)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve", "--rate-up", "8M")
         nodes = [
             fleet.member(f"n{n}", "--rate", "8M", by=[serve.at], follow="app:*") for n in range(8)
@@ -371,7 +372,7 @@ def test_faults_during_many_publications_leave_nothing_behind(tmp_path: Path) ->
         for number in range(PUBLICATIONS):
             size_bytes = rng.choice((200_000, 2_000_000, 6_000_000))
             file = make_file(tmp_path / "published/file", size_bytes, number)
-            manifest = fleet.manifest_at(serve, fleet.publish(file, f"app:{number}", serve))
+            manifest = fleet.manifest(fleet.publish(file, f"app:{number}", serve), serve)
             with ExitStack() as stack:
                 if number % 5 == 1:
                     print("a liar:", kind := rng.choice(list(KINDS)))
@@ -425,7 +426,7 @@ class Crowded:
 
     def run(self, seconds):
         with ExitStack() as stack:
-            self.fleet = stack.enter_context(Members(self.folder))
+            self.fleet = stack.enter_context(Fleet(self.folder, empty=True))
             self._start(stack)
             works = [partial(self._push, "app"), partial(self._push, "job"), self._kill]
             works += [partial(self._push, "tool"), self._request, self._request, self._request]
@@ -555,7 +556,7 @@ class Crowded:
                     return copy.exists() and copy.read_bytes() == path.read_bytes()
 
                 until(is_installed, f"{node.name} to have {reference}", WITHIN_S)
-        for running in self.fleet._started:
+        for running in self.fleet.started:
             assert "internal error" not in running.errors, running.errors
         assert self.counts["request done"] and self.counts["get done"], self.counts
         settled = self.sizes[len(self.sizes) // 3]

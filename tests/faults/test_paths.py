@@ -15,8 +15,9 @@ from strew_experiments.lab.network import CARD
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
 from tests.net import ends
-from tests.support.members import Process, make_file
+from tests.support.machines import Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
@@ -66,7 +67,7 @@ def test_a_node_leaves_its_modem_when_the_cable_is_back(tmp_path: Path, monkeypa
         tracker = machines.tracker("tracker", **machines.on(0))
         joined = [tracker.at]
         with monkeypatch.context() as patch:
-            patch.setattr(Process, "at", property(lambda process: f"0.0.0.0:{process.port}"))
+            patch.setattr(Machine, "at", property(lambda process: f"0.0.0.0:{process.port}"))
             node = machines.member("node", by=joined, follow="app:*", **machines.on(1))
 
         def copies_over_modem(number: int) -> float:

@@ -10,11 +10,10 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.store.inspection import inspect
 from tests.support.machines import Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import until
 from tests.support.promises import Measured
 from tests.support.rot import hide_write
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strew.net.ports.web import HEAD_WITHIN_S
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.processes import until
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ def is_ended(sock: socket.socket) -> bool:
 
 @pytest.mark.virtual
 def test_a_node_serves_others_and_ends_slow_heads_in_time(tmp_path: Path) -> None:
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         node = members.member("alone")
         slow = []
         started_s = time.monotonic()

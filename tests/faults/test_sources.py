@@ -12,9 +12,8 @@ import pytest
 from strew.content.manifest import Manifest
 from tests.faults.disks import SmallDisk, fill
 from tests.support.machines import Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import until
-from tests.support.trees import differences, same_bytes
+from tests.support.trees import differences, make_file, same_bytes
 
 pytestmark = pytest.mark.slow
 

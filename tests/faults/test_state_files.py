@@ -11,9 +11,8 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.store.target.parts import part_path
 from tests.support.machines import Fleet, Machine, remove
-from tests.support.members import make_file
 from tests.support.processes import Running, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

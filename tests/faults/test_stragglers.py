@@ -27,9 +27,9 @@ from tests.faults.injection import strace
 from tests.faults.liars import Liars, Wrong
 from tests.faults.races import until_known
 from tests.support.machines import Api, Fleet, Machine
-from tests.support.members import Members, make_file
 from tests.support.processes import until
 from tests.support.promises import Measured
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.slow
 
@@ -183,7 +183,7 @@ def test_the_victim_of_liars(case: Case, measured: Measured) -> None:
 
 @pytest.mark.virtual
 def test_an_origin_that_died_half_out(tmp_path: Path, measured: Measured) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("tracker")
         origin = fleet.member("origin", "--rate-up", "1M", by=[tracker.at])
         nodes = [

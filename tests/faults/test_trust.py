@@ -16,9 +16,9 @@ from strew.protocol.publication import Publication, Signature
 from strew.security.trust.anchors import PublicKey
 from tests.discovery.announce.makers import facts
 from tests.discovery.gossip.makers import publication
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 from tests.tracker.served import KEY, Served, manifest, served
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -34,9 +34,9 @@ CHANGED_WITHIN_S = 2.0
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
     (tmp_path / "fleet").mkdir()
-    with Members(tmp_path / "fleet") as fleet:
+    with Fleet(tmp_path / "fleet", empty=True) as fleet:
         yield fleet
 
 
@@ -45,12 +45,12 @@ def ok(done: Done) -> dict[str, object]:
     return done.final
 
 
-def key_of(serve: Process) -> str:
+def key_of(serve: Machine) -> str:
     """The public key that a `strew serve` signs with."""
     return str(serve.running.event("listening")["publisher"])
 
 
-def refused(process: Process, reason: str) -> float:
+def refused(process: Machine, reason: str) -> float:
     """How many names a process did not believe, of one kind."""
     for line in process.api.bytes("/metrics").decode().splitlines():
         if line.startswith(f'strew_names_refused_total{{reason="{reason}"}}'):
@@ -58,12 +58,12 @@ def refused(process: Process, reason: str) -> float:
     return 0.0
 
 
-def refuses(process: Process, reason: str, count: int = 1) -> None:
+def refuses(process: Machine, reason: str, count: int = 1) -> None:
     what = f"{process.name} to refuse {count} names as {reason}"
     until(lambda: refused(process, reason) >= count, what, WITHIN_S)
 
 
-def took_nothing(process: Process) -> bool:
+def took_nothing(process: Machine) -> bool:
     """Whether a process began no fetch in this life."""
     return not [event for event in process.running.events if event["type"] == "transfer"]
 
@@ -73,7 +73,7 @@ def took_nothing(process: Process) -> bool:
 
 @pytest.mark.guard("Signed versions")
 def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     """It holds the fleet key, gossips, and serves chunks like any origin."""
     serve = fleet.tracker("serve")
@@ -104,7 +104,7 @@ def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
 @pytest.mark.guard("Signed versions")
 @pytest.mark.usefixtures("plain_http")
 async def test_a_tracker_that_forges_records_gives_a_node_nothing(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     """Of each kind one: not signed, under the true key's id, and a true record with another
     artifact in it."""
@@ -157,7 +157,7 @@ def offered(traitor: Served, true: Publication, key: PublicKey) -> ArtifactId:
 
 @pytest.mark.guard("No replay")
 def test_an_old_record_is_not_taken_again_whoever_says_it_not_even_after_a_restart(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     """A tracker from yesterday's backup: its records are truly signed, and its origin has the old
     version to give."""
@@ -182,7 +182,8 @@ def test_an_old_record_is_not_taken_again_whoever_says_it_not_even_after_a_resta
     assert key_of(backup) == key and backup.names("app:1") == old
     late = fleet.member("late", "--trust", key, "--join", backup.at, by=[backup.at], follow="*")
     late.has(first, old, within_s=WITHIN_S)  # who knew nothing newer believes it
-    node._flags = ("node", "--into", "node", "--join", backup.at, "--follow", "*", "--trust", key)
+    node.words = ("node", "--into", "node", "--join", backup.at, "--follow", "*")
+    node.flags = ("--trust", key)
     node.start()
     refuses(node, "older")
     assert node.shows(second) and took_nothing(node)
@@ -196,7 +197,7 @@ def test_an_old_record_is_not_taken_again_whoever_says_it_not_even_after_a_resta
 # --- keys that change ----------------------------------------------------------------------------
 
 
-def test_keys_are_changed_while_transfers_run(fleet: Members, tmp_path: Path) -> None:
+def test_keys_are_changed_while_transfers_run(fleet: Fleet, tmp_path: Path) -> None:
     """A publisher's key is stolen in mid-transfer: what comes by it alone is left at once, what is
     in place stays, what others signed goes on, and the new key takes its place."""
     ids = {name: str(ok(fleet.call("key", "new", name))["key"]) for name in ("old", "new", "other")}

@@ -24,7 +24,7 @@ from tests.mirrors.registry import (
     layer,
 )
 from tests.mirrors.runtime_clients import Containerd, Cri, Podman, Runtime, Skopeo
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import PATIENCE_S
 
 LAYER_BYTES = 1_500_000
@@ -83,14 +83,14 @@ class Answer(NamedTuple):
         return self.status, error["code"]
 
 
-def request(node: Process, path: str, method: str = "GET", **headers: str) -> Answer:
+def request(node: Machine, path: str, method: str = "GET", **headers: str) -> Answer:
     with contextlib.closing(http.client.HTTPConnection(node.at, timeout=PATIENCE_S)) as connection:
         connection.request(method, path, headers=ACCEPT | headers)
         answer = connection.getresponse()
         return Answer(answer.status, answer.headers, answer.read())
 
 
-def statuses(node: Process, app: App, login: Login | None = None) -> set[int]:
+def statuses(node: Machine, app: App, login: Login | None = None) -> set[int]:
     """Of HEAD and GET for all parts of an image."""
     headers = login.header if login else {}
     return {
@@ -101,7 +101,7 @@ def statuses(node: Process, app: App, login: Login | None = None) -> set[int]:
 
 
 def pull(
-    client: Runtime, node: Process, app: App, login: Login | None = None, *, pinned: bool = False
+    client: Runtime, node: Machine, app: App, login: Login | None = None, *, pinned: bool = False
 ) -> None:
     """With this node as its mirror, the client gets the image. PullFailed."""
     client.use(app.registry, node.at)
@@ -115,7 +115,7 @@ class Site(NamedTuple):
 
     registry: Registry
     front: Front
-    fleet: Members
+    fleet: Fleet
     numbers: Iterator[int]
 
     @property
@@ -124,10 +124,10 @@ class Site(NamedTuple):
         return ("--mirror", "oci", *upstreams)
 
     @property
-    def nodes(self) -> list[Process]:
+    def nodes(self) -> list[Machine]:
         return [one for name, one in self.fleet.machines.items() if name != "tracker"]
 
-    def node(self, name: str, *flags: str, **options: Any) -> Process:
+    def node(self, name: str, *flags: str, **options: Any) -> Machine:
         """Start a mirror. It joins by the first process of the fleet."""
         first = [one.at for one in self.fleet.machines.values()][:1]
         return self.fleet.member(name, *self.flags, *flags, by=first, **options)
@@ -159,7 +159,7 @@ def site_in(folder: Path, auth: str = "Bearer") -> Iterator[Site]:
     with (
         Registry(folder / "registry") as registry,
         Front(registry, auth=auth) as front,
-        Members(_made(folder / "fleet")) as fleet,
+        Fleet(_made(folder / "fleet"), empty=True) as fleet,
     ):
         yield Site(registry, front, fleet, itertools.count(1))
 

@@ -23,7 +23,7 @@ import pytest
 from strew.mirrors.hub import JOINED_PAGES_MAX
 from tests.mirrors.test_url import saved_by
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 REPOSITORY = "org/model"
@@ -111,9 +111,9 @@ def serving_hub() -> Iterator[Source]:
 
 
 @contextmanager
-def four_mirrors(folder: Path, hub: Source) -> Iterator[list[Process]]:
+def four_mirrors(folder: Path, hub: Source) -> Iterator[list[Machine]]:
     mirror = ("--mirror", "hf", "--hf-upstream", hub.url(""))
-    with Members(folder) as fleet:
+    with Fleet(folder, empty=True) as fleet:
         one = fleet.member("one", *mirror)
         others = [fleet.member(name, *mirror, by=[one.at]) for name in ("two", "three", "four")]
         fleet.all_know()
@@ -127,12 +127,12 @@ def hub() -> Iterator[Source]:
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[list[Process]]:
+def nodes(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[list[Machine]]:
     with four_mirrors(tmp_path_factory.mktemp("hub"), hub) as nodes:
         yield nodes
 
 
-def ask(node: Process, path: str, method: str = "GET", **headers: str) -> HTTPResponse:
+def ask(node: Machine, path: str, method: str = "GET", **headers: str) -> HTTPResponse:
     request = urllib.request.Request(f"http://{node.at}/hf/{path}", method=method, headers=headers)
     answer = urllib.request.urlopen(request, timeout=WITHIN_S)
     assert isinstance(answer, HTTPResponse)
@@ -143,7 +143,7 @@ def ask(node: Process, path: str, method: str = "GET", **headers: str) -> HTTPRe
 @pytest.mark.story
 @pytest.mark.virtual
 def test_a_fleet_that_asks_at_once_reads_every_file_once(tmp_path: Path) -> None:
-    def read(node: Process, path: str) -> None:
+    def read(node: Machine, path: str) -> None:
         content = FILES[path]
         url = f"{REPOSITORY}/resolve/main/{path.replace(' ', '%20')}"
         with ask(node, url, "HEAD") as head, ask(node, url) as answer:
@@ -165,7 +165,7 @@ def test_a_fleet_that_asks_at_once_reads_every_file_once(tmp_path: Path) -> None
     )
 
 
-def assert_listed_among_transfers(nodes: list[Process]) -> None:
+def assert_listed_among_transfers(nodes: list[Machine]) -> None:
     """The process that coordinates a download lists it."""
     name = f"hf://{REPOSITORY}@{COMMIT[:7]}"
 
@@ -181,7 +181,7 @@ def assert_listed_among_transfers(nodes: list[Process]) -> None:
         assert download["name"] == "read from the source: 1.00 times"
 
 
-def test_large_files_are_named_by_their_sha256(nodes: list[Process]) -> None:
+def test_large_files_are_named_by_their_sha256(nodes: list[Machine]) -> None:
     url = f"{REPOSITORY}/resolve/{COMMIT}/model.safetensors"
     with ask(nodes[0], url, Range="bytes=0-0") as answer:
         assert answer.status == 206
@@ -190,7 +190,7 @@ def test_large_files_are_named_by_their_sha256(nodes: list[Process]) -> None:
         assert answer.read() == LARGE[:1]
 
 
-def test_lists_are_whole_and_name_no_other_storage(nodes: list[Process]) -> None:
+def test_lists_are_whole_and_name_no_other_storage(nodes: list[Machine]) -> None:
     with ask(nodes[1], f"api/models/{REPOSITORY}/tree/{COMMIT}?recursive=true") as answer:
         assert "Link" not in answer.headers
         entries = json.load(answer)
@@ -198,7 +198,7 @@ def test_lists_are_whole_and_name_no_other_storage(nodes: list[Process]) -> None
     assert not [entry for entry in entries if "xetHash" in entry]
 
 
-def test_paths_are_described(nodes: list[Process]) -> None:
+def test_paths_are_described(nodes: list[Machine]) -> None:
     url = f"http://{nodes[0].at}/hf/api/models/{REPOSITORY}/paths-info/main"
     for body in (b"paths=config.json&paths=onnx%2Fa+b.txt&expand=False", b"paths=config.json"):
         with urllib.request.urlopen(url, body, timeout=WITHIN_S) as answer:
@@ -213,7 +213,7 @@ def test_paths_are_described(nodes: list[Process]) -> None:
         ("api/models/org/missing", "RepoNotFound"),
     ],
 )
-def test_errors_have_the_codes_of_the_hub(nodes: list[Process], path: str, code: str) -> None:
+def test_errors_have_the_codes_of_the_hub(nodes: list[Machine], path: str, code: str) -> None:
     with pytest.raises(urllib.error.HTTPError) as error:
         ask(nodes[0], path)
     assert (error.value.code, error.value.headers["X-Error-Code"]) == (404, code)
@@ -223,7 +223,7 @@ def test_errors_have_the_codes_of_the_hub(nodes: list[Process], path: str, code:
 @pytest.mark.parametrize("has_etag", [True, False])
 def test_a_revision_moves_and_stays_while_the_hub_is_away(tmp_path: Path, has_etag: bool) -> None:
     """A process that starts does not know when the hub was asked last."""
-    with Members(tmp_path) as fleet, Source({}) as hub:
+    with Fleet(tmp_path, empty=True) as fleet, Source({}) as hub:
         publish(hub, COMMIT, FILES)
         hub.has_etag = has_etag
         node = fleet.member("node", "--mirror", "hf", "--hf-upstream", hub.url(""))
@@ -242,7 +242,7 @@ def test_a_revision_moves_and_stays_while_the_hub_is_away(tmp_path: Path, has_et
         assert read_again() == (NEXT_COMMIT, b"{}")
 
 
-def status_of(node: Process, path: str, token: str = "") -> tuple[int, str | None]:
+def status_of(node: Machine, path: str, token: str = "") -> tuple[int, str | None]:
     """Of an answer, and its error code."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     try:
@@ -256,7 +256,7 @@ def status_of(node: Process, path: str, token: str = "") -> tuple[int, str | Non
 @pytest.mark.guard("security hole")
 def test_who_may_read_is_asked_of_the_hub(tmp_path: Path) -> None:
     """Also when the content is here, and of a repository that is hidden altogether."""
-    with Members(tmp_path) as fleet, Source({}) as hub:
+    with Fleet(tmp_path, empty=True) as fleet, Source({}) as hub:
         publish(hub, COMMIT, FILES, "org/gated", gated="manual")
         publish(hub, COMMIT, FILES, "org/hidden")
         hub.guarded = {
@@ -281,7 +281,7 @@ def test_who_may_read_is_asked_of_the_hub(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_rate_limit_of_the_hub_is_waited_for(nodes: list[Process], hub: Source) -> None:
+def test_the_rate_limit_of_the_hub_is_waited_for(nodes: list[Machine], hub: Source) -> None:
     publish(hub, "4" * 40, FILES, "org/busy")
     hub.limited = 1
     with ask(nodes[0], "org/busy/resolve/main/config.json") as answer:
@@ -300,7 +300,7 @@ def test_the_rate_limit_of_the_hub_is_waited_for(nodes: list[Process], hub: Sour
 @pytest.mark.parametrize(
     ("kind", "commit"), [("kernels", "6" * 40), ("datasets", "7" * 64)], ids=["kernel", "sha256"]
 )
-def test_other_repositories(nodes: list[Process], hub: Source, kind: str, commit: str) -> None:
+def test_other_repositories(nodes: list[Machine], hub: Source, kind: str, commit: str) -> None:
     """And an endpoint with a slash at its end."""
     publish(hub, commit, FILES, "org/other", kind=kind)
     for path in ("config.json", "model.safetensors"):
@@ -320,12 +320,12 @@ def test_other_repositories(nodes: list[Process], hub: Source, kind: str, commit
         "org/%2e%2e/resolve/main/config.json",
     ],
 )
-def test_no_path_leaves_its_repository(nodes: list[Process], hub: Source, path: str) -> None:
+def test_no_path_leaves_its_repository(nodes: list[Machine], hub: Source, path: str) -> None:
     assert status_of(nodes[0], path, "hf_reader")[0] == 400
     assert not [path for _, path, _ in hub.requests if ".." in path or "%2e" in path.lower()]
 
 
-def test_clients_are_shown_why_the_node_refuses(nodes: list[Process], hub: Source) -> None:
+def test_clients_are_shown_why_the_node_refuses(nodes: list[Machine], hub: Source) -> None:
     publish(hub, "8" * 40, FILES, "org/closed", gated="auto")
     publish(hub, "9" * 40, {"config.json": b"{}"}, "org/elsewhere")
     hub.redirects[f"/org/elsewhere/resolve/{'9' * 40}/config.json"] = f"http://localhost:{hub.port}"
@@ -340,7 +340,7 @@ def test_clients_are_shown_why_the_node_refuses(nodes: list[Process], hub: Sourc
 
 
 @pytest.mark.slow
-def test_a_long_list_links_to_its_rest(nodes: list[Process], hub: Source) -> None:
+def test_a_long_list_links_to_its_rest(nodes: list[Machine], hub: Source) -> None:
     tree = f"/api/models/org/long/tree/{COMMIT}"
     for page in range(JOINED_PAGES_MAX + 1):
         hub.files[f"{tree}?cursor={page}"] = b"[%d]" % page
@@ -367,7 +367,7 @@ def environment_with(folder: Path, version: str) -> Path:
     return python
 
 
-def run_client(python: Path, node: Process, home: Path, *words: str) -> list[str]:
+def run_client(python: Path, node: Machine, home: Path, *words: str) -> list[str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
     env |= {"HF_ENDPOINT": f"http://{node.at}/hf", "HF_HOME": str(home)}
     done = subprocess.run(
@@ -379,7 +379,7 @@ def run_client(python: Path, node: Process, home: Path, *words: str) -> list[str
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["==0.36.*", "==1.*", "==2.*"])
-def test_the_real_client(nodes: list[Process], tmp_path: Path, version: str) -> None:
+def test_the_real_client(nodes: list[Machine], tmp_path: Path, version: str) -> None:
     python = environment_with(tmp_path / "client", version)
     printed = run_client(python, nodes[1], tmp_path / "home", REPOSITORY, COMMIT)
     assert printed[2:] == ["refused", "refused", "3", LARGE[1_000_000:1_000_008].hex()]
@@ -398,7 +398,7 @@ def test_a_model_of_the_real_hub(tmp_path: Path) -> None:
         pytest.skip("huggingface.co cannot be reached")
     python = environment_with(tmp_path / "client", "==2.*")
     (tmp_path / "fleet").mkdir()
-    with Members(tmp_path / "fleet") as fleet:
+    with Fleet(tmp_path / "fleet", empty=True) as fleet:
         node = fleet.member("node", "--mirror", "hf")
         code = (
             "import sys; from huggingface_hub import hf_hub_download as get;"

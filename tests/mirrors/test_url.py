@@ -27,7 +27,7 @@ from strew.mirrors.service import Mirrors
 from strew.mirrors.serving.body import WITHHELD_BYTES
 from strew.settings.config import load
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 SIZE_BYTES = 3_000_000
@@ -41,12 +41,12 @@ def content(seed: int, size_bytes: int = SIZE_BYTES) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
-def through(node: Process, url: str) -> str:
+def through(node: Machine, url: str) -> str:
     return f"http://{node.at}/url/{url}"
 
 
 def opened(
-    node: Process, url: str, within_s: float = WITHIN_S, **headers: str
+    node: Machine, url: str, within_s: float = WITHIN_S, **headers: str
 ) -> http.client.HTTPResponse:
     request = urllib.request.Request(through(node, url), headers=headers)
     answer = urllib.request.urlopen(request, timeout=within_s)
@@ -54,38 +54,38 @@ def opened(
     return answer
 
 
-def read(node: Process, url: str, within_s: float = WITHIN_S, **headers: str) -> bytes:
+def read(node: Machine, url: str, within_s: float = WITHIN_S, **headers: str) -> bytes:
     with opened(node, url, within_s, **headers) as answer:
         return answer.read()
 
 
-def read_by_all(nodes: list[Process], url: str) -> list[bytes]:
+def read_by_all(nodes: list[Machine], url: str) -> list[bytes]:
     with ThreadPoolExecutor() as pool:
         return list(pool.map(lambda node: read(node, url), nodes))
 
 
-def source_bytes(node: Process) -> float:
+def source_bytes(node: Machine) -> float:
     """What it read from sources."""
     metric = rb"^strew_door_source_bytes_total (\S+)"
     found = re.search(metric, node.api.bytes("/metrics"), re.MULTILINE)
     return float(found[1]) if found else 0.0
 
 
-def saved_by(node: Process) -> str:
+def saved_by(node: Machine) -> str:
     """All that is in its index."""
     return "".join(path.read_text("latin-1") for path in node.data.glob("index.sqlite*"))
 
 
-def status(node: Process, url: str, **headers: str) -> int:
+def status(node: Machine, url: str, **headers: str) -> int:
     with pytest.raises(urllib.error.HTTPError) as error:
         read(node, url, **headers)
     return error.value.code
 
 
 @contextmanager
-def three_mirrors(folder: Path) -> Iterator[Members]:
+def three_mirrors(folder: Path) -> Iterator[Fleet]:
     """Nodes without a tracker."""
-    with Members(folder) as fleet:
+    with Fleet(folder, empty=True) as fleet:
         one = fleet.member("one", *MIRROR)
         fleet.member("two", *MIRROR, by=[one.at])
         fleet.member("three", *MIRROR, by=[one.at])
@@ -94,26 +94,26 @@ def three_mirrors(folder: Path) -> Iterator[Members]:
 
 
 @pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     with three_mirrors(tmp_path_factory.mktemp("mirrors")) as fleet:
         yield fleet
 
 
 @pytest.fixture
-def own_nodes(tmp_path: Path) -> Iterator[list[Process]]:
+def own_nodes(tmp_path: Path) -> Iterator[list[Machine]]:
     """For a test on the virtual clock."""
     with three_mirrors(tmp_path) as fleet:
         yield list(fleet.machines.values())
 
 
 @pytest.fixture
-def nodes(fleet: Members) -> list[Process]:
+def nodes(fleet: Fleet) -> list[Machine]:
     return [fleet.machines[name] for name in NAMES]
 
 
 @pytest.mark.slow
 @pytest.mark.story
-def test_a_fleet_reads_a_url_once(nodes: list[Process]) -> None:
+def test_a_fleet_reads_a_url_once(nodes: list[Machine]) -> None:
     files = {"/file?signature=secret": content(1)}
     url = "/file?signature=secret"
     with Source(files) as source:
@@ -129,7 +129,7 @@ def test_a_fleet_reads_a_url_once(nodes: list[Process]) -> None:
 
 @pytest.mark.slow
 def test_with_a_tracker_too_and_for_who_comes_later(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet, Source({"/file": content(2)}) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source({"/file": content(2)}) as source:
         tracker = fleet.tracker("tracker")
         nodes = [fleet.member(name, *MIRROR, by=[tracker.at]) for name in NAMES]
         assert read_by_all(nodes[:2], source.url("/file")) == [content(2)] * 2
@@ -144,7 +144,7 @@ def test_with_a_tracker_too_and_for_who_comes_later(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_who_joins_later_is_served_by_the_fleet(fleet: Members, nodes: list[Process]) -> None:
+def test_who_joins_later_is_served_by_the_fleet(fleet: Fleet, nodes: list[Machine]) -> None:
     """Without a tracker it is a member that knows who has what."""
     with Source({"/file": content(14)}) as source:
         url = source.url("/file")
@@ -155,7 +155,7 @@ def test_who_joins_later_is_served_by_the_fleet(fleet: Members, nodes: list[Proc
 
 
 @pytest.mark.slow
-def test_ranges_and_conditions(nodes: list[Process]) -> None:
+def test_ranges_and_conditions(nodes: list[Machine]) -> None:
     with Source({"/file": content(3)}) as source:
         url = source.url("/file")
         with urllib.request.urlopen(through(nodes[0], url), timeout=WITHIN_S) as answer:
@@ -173,7 +173,7 @@ def test_ranges_and_conditions(nodes: list[Process]) -> None:
         assert status(nodes[1], url, **{"If-None-Match": etag}) == 304
 
 
-def test_conditions_by_time(nodes: list[Process]) -> None:
+def test_conditions_by_time(nodes: list[Machine]) -> None:
     earlier, modified = "Wed, 01 Jan 2020 00:00:00 GMT", "Thu, 02 Jan 2020 00:00:00 GMT"
     with Source({"/file": b"content"}) as source:
         source.has_etag, source.headers["Last-Modified"] = False, modified
@@ -190,7 +190,7 @@ def test_conditions_by_time(nodes: list[Process]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.guard("security hole")
-def test_signed_urls_share_a_content_but_not_the_right_to_it(nodes: list[Process]) -> None:
+def test_signed_urls_share_a_content_but_not_the_right_to_it(nodes: list[Machine]) -> None:
     signed = [f"/file?X-Amz-Date={number}&X-Amz-Signature=secret{number}" for number in range(4)]
     with Source(dict.fromkeys(signed[:3], content(15))) as source:
         for node, path in zip(nodes, signed, strict=False):
@@ -206,7 +206,7 @@ def test_signed_urls_share_a_content_but_not_the_right_to_it(nodes: list[Process
 @pytest.mark.slow
 @pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize("has_etag", [True, False])
-def test_a_cut_of_the_source_never_mixes_versions(nodes: list[Process], has_etag: bool) -> None:
+def test_a_cut_of_the_source_never_mixes_versions(nodes: list[Machine], has_etag: bool) -> None:
     with Source({"/same": content(17), "/changing": content(17)}) as source:
         source.has_etag, source.cuts = has_etag, [1_000_000]
         source.before = lambda _: source.cuts or source.files.update({"/changing": content(18)})
@@ -222,7 +222,7 @@ def test_a_cut_of_the_source_never_mixes_versions(nodes: list[Process], has_etag
 
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-def test_curl_resumes(nodes: list[Process], tmp_path: Path) -> None:
+def test_curl_resumes(nodes: list[Machine], tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(content(4)[:1_234_567])
     with Source({"/file": content(4)}) as source:
         words = ["curl", "-sS", "--fail", "-C", "-", "-O", through(nodes[2], source.url("/file"))]
@@ -231,7 +231,7 @@ def test_curl_resumes(nodes: list[Process], tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_length(nodes: list[Process]) -> None:
+def test_without_a_length(nodes: list[Machine]) -> None:
     with Source({"/file": content(5), "/empty": b""}) as source:
         source.has_length = False
         assert read(nodes[0], source.url("/file")) == content(5)
@@ -241,7 +241,7 @@ def test_without_a_length(nodes: list[Process]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.virtual
-def test_programs_get_bytes_before_their_node_does(own_nodes: list[Process]) -> None:
+def test_programs_get_bytes_before_their_node_does(own_nodes: list[Machine]) -> None:
     """A content without a length reaches other nodes only when it is complete."""
     with Source({"/slow": content(26)}) as source:
         source.has_length, source.pauses[1_000_000] = False, threading.Event()
@@ -252,7 +252,7 @@ def test_programs_get_bytes_before_their_node_does(own_nodes: list[Process]) -> 
             assert first.read() == begin + second.read() == content(26)
 
 
-def test_bytes_arrive_before_the_source_has_sent_all(nodes: list[Process]) -> None:
+def test_bytes_arrive_before_the_source_has_sent_all(nodes: list[Machine]) -> None:
     with Source({"/file": content(6)}) as source:
         source.pauses[SIZE_BYTES // 2] = threading.Event()
         url = through(nodes[1], source.url("/file"))
@@ -263,7 +263,7 @@ def test_bytes_arrive_before_the_source_has_sent_all(nodes: list[Process]) -> No
             assert first + answer.read() == content(6)
 
 
-def test_a_wrong_digest_never_gives_a_whole_file(nodes: list[Process]) -> None:
+def test_a_wrong_digest_never_gives_a_whole_file(nodes: list[Machine]) -> None:
     with Source({"/file": content(7)}) as source:
         source.headers["Repr-Digest"] = f"sha-256=:{'A' * 43}=:"
         with pytest.raises(CUT):
@@ -274,7 +274,7 @@ def test_a_wrong_digest_never_gives_a_whole_file(nodes: list[Process]) -> None:
 @pytest.mark.guard("invariant 12")
 @pytest.mark.parametrize("fault", ["changed", "wrong"])
 def test_a_download_that_was_cut_for_its_content_is_not_resumed(
-    nodes: list[Process], fault: str
+    nodes: list[Machine], fault: str
 ) -> None:
     """Each node refuses, whether it read the source or not; a new download succeeds at once."""
     right, path = content(19), f"/{fault}"
@@ -301,7 +301,7 @@ def test_a_download_that_was_cut_for_its_content_is_not_resumed(
 
 @pytest.mark.parametrize("read_bytes", [30_000, 10_000], ids=["all read", "end unread"])
 def test_ranges_of_a_changed_file_are_refused_only_if_the_old_one_was_cut(
-    nodes: list[Process], read_bytes: int
+    nodes: list[Machine], read_bytes: int
 ) -> None:
     """The whole file fits into the buffers of the connection, so the node has sent all of it."""
     path = f"/changed-{read_bytes}"
@@ -322,7 +322,7 @@ def test_ranges_of_a_changed_file_are_refused_only_if_the_old_one_was_cut(
 
 
 @pytest.mark.slow
-def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Process]) -> None:
+def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Machine]) -> None:
     with Source({"/far": content(21)}) as source:
         source.pauses[500_000] = threading.Event()
         url = source.url("/far")
@@ -338,7 +338,7 @@ def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Process]) -> Non
 @pytest.mark.slow
 @pytest.mark.guard("invariant 12")
 def test_only_small_ranges_are_relayed_and_never_the_end_of_a_file_with_a_digest(
-    nodes: list[Process],
+    nodes: list[Machine],
 ) -> None:
     """Parallel downloaders would read the source twice, and end well with wrong bytes."""
     with Source({"/parts": content(23)}) as source, ExitStack() as stack:
@@ -362,7 +362,7 @@ def test_only_small_ranges_are_relayed_and_never_the_end_of_a_file_with_a_digest
 def test_no_resume_joins_versions_after_a_restart(tmp_path: Path) -> None:
     """Clients also take 416 for success, and wget skips what it has after 200."""
     paths = ("/same", "/other", "/shorter", "/unsized")
-    with Members(tmp_path) as fleet, Source(dict.fromkeys(paths, content(24))) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source(dict.fromkeys(paths, content(24))) as source:
         node = fleet.member("node", *MIRROR)
         source.pauses[1_000_000] = threading.Event()
         for path in paths:
@@ -379,7 +379,7 @@ def test_no_resume_joins_versions_after_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_has_lost_a_content_delays_nobody(nodes: list[Process]) -> None:
+def test_a_node_that_has_lost_a_content_delays_nobody(nodes: list[Machine]) -> None:
     with Source({"/lost": content(22, 1234)}) as source:
         url = source.url("/lost")
         assert read(nodes[0], url) == content(22, 1234)
@@ -393,7 +393,7 @@ def test_a_node_that_has_lost_a_content_delays_nobody(nodes: list[Process]) -> N
         assert read(nodes[1], url) == content(22, 1234)
 
 
-def test_refusals_name_their_cause(nodes: list[Process]) -> None:
+def test_refusals_name_their_cause(nodes: list[Machine]) -> None:
     with Source({}) as source:
         assert status(nodes[0], source.url("/file")) == 404
         assert status(nodes[0], f"http://localhost:{source.port}/file") == 403
@@ -405,7 +405,7 @@ def test_refusals_name_their_cause(nodes: list[Process]) -> None:
 @pytest.mark.slow
 def test_the_source_is_asked_whether_a_content_changed(tmp_path: Path) -> None:
     """A process that starts does not know when that was asked last."""
-    with Members(tmp_path) as fleet, Source({"/file": content(8)}) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source({"/file": content(8)}) as source:
         node = fleet.member("node", *MIRROR, "--mirror-keep", "5M")
         url = source.url("/file")
         assert read(node, url) == content(8)
@@ -469,7 +469,11 @@ async def test_no_mirror_is_open_by_default() -> None:
 def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
     size_bytes = 20_000_000
     whole = content(12, size_bytes)
-    with Members(tmp_path) as fleet, Source({"/file": whole}) as source, ExitStack() as stack:
+    with (
+        Fleet(tmp_path, empty=True) as fleet,
+        Source({"/file": whole}) as source,
+        ExitStack() as stack,
+    ):
         pause = source.pauses[3 * size_bytes // 4] = threading.Event()
         tracker = fleet.tracker("tracker")
         nodes = [fleet.member(name, *MIRROR, by=[tracker.at]) for name in NAMES]
@@ -489,7 +493,7 @@ def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
 @pytest.mark.virtual
 def test_a_faster_site_takes_the_source_over_from_a_slow_branch(tmp_path: Path) -> None:
     whole = content(13, 6_000_000)
-    with Members(tmp_path) as fleet, Source({"/file": whole}, rate=100e3) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source({"/file": whole}, rate=100e3) as source:
         tracker = fleet.tracker("tracker", "--zone", "dc/all")
         branch, centre = (
             fleet.member(site, *MIRROR, "--zone", f"{site}/all", by=[tracker.at])
@@ -511,7 +515,7 @@ def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
     What it alone had is read again."""
     size_bytes = 20_000_000
     whole = content(14, size_bytes)
-    with Members(tmp_path) as fleet, Source({"/file": whole}, rate=8e6) as source:
+    with Fleet(tmp_path, empty=True) as fleet, Source({"/file": whole}, rate=8e6) as source:
         first = fleet.member("first", *MIRROR)
         nodes = [fleet.member(name, *MIRROR, by=[first.at]) for name in NAMES]
         fleet.all_know()
@@ -525,7 +529,7 @@ def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.virtual
-def test_a_pause_of_the_source_does_not_end_clients(own_nodes: list[Process]) -> None:
+def test_a_pause_of_the_source_does_not_end_clients(own_nodes: list[Machine]) -> None:
     with Source({"/file": content(13)}) as source:
         source.pauses[SIZE_BYTES // 2] = pause = threading.Event()
         threading.Timer(15.0, pause.set).start()

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
 from tests.support.processes import run, until
 from tests.support.pythons import PYTHONS, ROOT, interpreter
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -61,7 +61,7 @@ def test_a_fleet_takes_a_folder_and_its_next_version(name: str, tmp_path: Path) 
     for number in range(50):  # several files in a chunk
         make_file(folder / f"pages/{number}", 2_000, number)
     make_file(folder / "data", 3_000_000)
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         serve = members.tracker("serve", wrapped=python)
         node = members.member("node", by=[serve.at], follow="app:*", wrapped=python)
         members.env["STREW_AT"] = serve.at

@@ -1,33 +1,47 @@
-"""A fleet of real processes on loopback, some of which are going to be harmed.
+"""The harness for fleets of real processes on loopback.
 
-Whatever a test does to them, leaving the fleet's context ends every process by its own id.
+    with Fleet(tmp_path) as fleet:  # has a tracker
+        node = fleet.node("one")
+
+    with Fleet(tmp_path, empty=True) as fleet:  # any number of trackers, or none
+        first = fleet.tracker("first")
+        node = fleet.member("one", by=[first.at], follow="app:*")
+
+Leaving the context ends every process by its own id, and fails if one has printed a traceback.
+With the mark `virtual`, the same fleet runs on one machine of the virtual world.
 """
 
 import contextlib
 import json
 import os
+import secrets
 import shutil
 import signal
 import ssl
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.fleet_key import FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.store.target.parts import claims_path
 from tests.support.ports import own_port
-from tests.support.processes import Done, Running, environment, run, until
+from tests.support.processes import PATIENCE_S, Done, Running, call, environment, run, until
+from tests.support.trees import same_bytes
 
 ANSWER_WITHIN_S = 20.0
 """Timeout of a request on this machine; a process that was stopped or killed never answers."""
 
 CLAIMS_HEADER_BYTES = 8
 """Before the byte for each chunk, see strew.store.chunks.claims."""
+
+DEFAULT_DATA = ".local/share/strew"
+"""Below a home folder; it has a data folder for each role."""
 
 Flags = Sequence[str]
 
@@ -80,37 +94,59 @@ class Api:
 
 
 class Machine:
-    """A node with its folders, over all its lives."""
+    """A node or a tracker with its folders, over all its lives.
+
+    It is started with `words` and `flags`. With `port=0` each life has another port; by default it
+    keeps one, so that others find it again. With a `home` it runs there, has its data in the
+    default place, and has only the variables in `env` instead of those of the fleet.
+    """
 
     def __init__(
-        self, fleet: "Fleet", name: str, flags: Flags, wrapped: Flags, into: str, follow: str = ""
+        self,
+        fleet: "Fleet",
+        name: str,
+        words: Flags,
+        flags: Flags = (),
+        *,
+        host: str = "127.0.0.1",
+        port: int | None = None,
+        into: str | None = None,
+        wrapped: Flags = (),
+        home: Path | None = None,
+        env: dict[str, str] | None = None,
     ) -> None:
-        self.name = name
+        self.name, self.host, self.home = name, host, home
+        self.words, self.flags, self.wrapped = words, flags, wrapped
         self._fleet = fleet
-        self._flags = flags
-        self._wrapped = wrapped
-        self._into = into
-        self._follow = follow
+        self._listens_at = f"{host}:{own_port() if port is None else port}"
+        self.folder = home or fleet.folder
+        self.into = self.folder / (into or name)
+        """Where what it follows appears."""
+        if home is None:
+            self.data, self.env = fleet.folder / f"{name}.data", env
+        else:
+            home.mkdir(parents=True)
+            self.data, self.env = home / DEFAULT_DATA / words[0], environment(home, **env or {})
         self.start()
 
     @property
-    def into(self) -> Path:
-        """Where what it follows appears."""
-        return self._fleet.folder / self._into
-
-    @property
-    def data(self) -> Path:
-        return self._fleet.folder / f"{self.name}.data"
+    def at(self) -> str:
+        return f"{self.host}:{self.port}"
 
     def start(self) -> None:
         """Begin a life; returns once it listens."""
+        data = () if self.home else ("--data", str(self.data))
+        words = (*self.words, *self.flags, *data, "--listen", self._listens_at)
         self.running = self._fleet.start(
-            *("node", "--join", self._fleet.at, "--follow", self._follow, "--into", self._into),
-            *("--data", str(self.data), "--listen", "127.0.0.1:0", *self._flags),
-            wrapped=self._wrapped,
+            *words, wrapped=self.wrapped, env=self.env, cwd=self.folder
         )
         self.port = int(self.running.event("listening")["port"])
-        self.api = Api(self.port, self._fleet.key, self._fleet.tls)
+        self.api = self._fleet.api_of(self)
+
+    def run(self, *words: str) -> Done:
+        """Run a short command to its end, with --json and the variables of this machine."""
+        env = self._fleet.env if self.env is None else self.env
+        return run(*words, "--json", env=env, cwd=self.folder)
 
     def restart(self) -> None:
         assert self.running.stop() == 0
@@ -122,7 +158,7 @@ class Machine:
 
     def replace(self, *flags: str) -> None:
         """Another machine of this name takes its place, with nothing on its disk."""
-        self._flags = flags
+        self.flags = flags
         assert self.running.stop() == 0
         remove(self.into)
         remove(self.data)
@@ -159,28 +195,75 @@ class Machine:
             return {index for index, claim in enumerate(claims) if claim}
         return set(range(manifest.chunk_count)) if (self.into / manifest.name).exists() else set()
 
+    def forget(self) -> None:
+        """Lose the data folder, between two lives."""
+        remove(self.data)
+
+    def nodes(self) -> set[int]:
+        """Ports of the nodes that live, as this one says."""
+        return {node["port"] for node in self.api.json("nodes")}
+
+    def knows(self, ports: set[int]) -> bool:
+        """Whether it knows by gossip that these nodes live. A tracker lists the nodes that
+        announced to it; of those that it knows by gossip it reports only the number."""
+        if self.words[0] == "serve":
+            return int(self.node()["gossip"]["living"]) >= len(ports) - 1
+        return ports <= self.nodes()
+
+    def node(self) -> dict[str, Any]:
+        """What the node says of itself."""
+        return dict(self.api.json("node"))
+
+    def has(self, path: Path, artifact: str, *, within_s: float) -> None:
+        """Wait until it has fetched a published file; then it is in place."""
+        self.done(artifact, within_s=within_s)
+        assert self.shows(path)
+
+    def shows(self, path: Path) -> bool:
+        """Whether a published file is in place, every byte of it."""
+        copy = self.into / path.name
+        try:
+            return same_bytes(path, copy)
+        except FileNotFoundError:  # also if it is deleted just now
+            return False
+
+    def names(self, reference: str) -> str:
+        """What it says a reference names; nothing while it does not know."""
+        for publication in self.api.json("names"):
+            if publication["reference"] == reference:
+                return str(publication["artifact"])
+        return ""
+
 
 class Fleet:
-    """`strew serve`, and machines that follow `app:*`. A context."""
+    """Trackers, nodes and commands in one folder. A context.
+
+    It begins with `strew serve` and these `flags`, which is `serve`, listens `at` an address, and
+    answers `api`. An `empty` fleet begins with only a key, and its commands need `--at`.
+    """
 
     tls: ssl.SSLContext | None = None
     """How its processes are asked, where they are of profile strict."""
 
-    def __init__(self, folder: Path, *flags: str) -> None:
-        self.folder = folder
+    def __init__(self, folder: Path, *flags: str, empty: bool = False) -> None:
+        assert not (empty and flags), "flags are for the tracker"
+        self.folder, self.flags, self._is_empty = folder, flags, empty
         self.machines: dict[str, Machine] = {}
-        self._flags = flags
-        self._started: list[Running] = []
-        home = folder / "home"
-        home.mkdir()
-        self.env = environment(home)
+        self.started: list[Running] = []
+        self.home = folder / "home"
+        self.home.mkdir()
+        self.env = environment(self.home)
 
     def __enter__(self) -> Self:
+        if self._is_empty:
+            self.key = FleetKey(secrets.token_bytes(SECRET_BYTES))
+            self.env["STREW_FLEET_KEY"] = self.key.text
+            return self
         try:
-            listen = () if "--listen" in self._flags else ("--listen", f"127.0.0.1:{own_port()}")
-            self.serve = self.start("serve", *listen, *self._flags)
+            listen = () if "--listen" in self.flags else ("--listen", f"127.0.0.1:{own_port()}")
+            self.serve = self.start("serve", *listen, *self.flags)
             port = int(self.serve.event("listening")["port"])
-            key_file = self.folder / "home/.local/share/strew/serve/fleet.key"
+            key_file = self.home / DEFAULT_DATA / "serve/fleet.key"
             self.key = FleetKey.parse(key_file.read_text().strip())
             self.at = self.env["STREW_AT"] = f"127.0.0.1:{port}"
             self.api = Api(port, self.key, self.tls)
@@ -196,30 +279,74 @@ class Fleet:
         traceback: TracebackType | None,
     ) -> None:
         self._end()
+        if error is None:
+            failed = [running.errors for running in self.started if "Traceback" in running.errors]
+            assert not failed, "\n".join(failed)
 
     def _end(self) -> None:
-        for running in reversed(self._started):
+        for running in reversed(self.started):
             running.kill()
         for entry in self.folder.iterdir():  # gigabytes, which pytest would keep for three runs
             remove(entry)
 
-    def start(self, *words: str, wrapped: Flags = ()) -> Running:
-        """Start a command that is ended with the fleet."""
-        running = Running(*words, env=self.env, cwd=self.folder, wrapped=wrapped)
-        self._started.append(running)
-        return running
+    # --- services --------------------------------------------------------------------------------
+
+    def start(
+        self,
+        *words: str,
+        wrapped: Flags = (),
+        env: dict[str, str] | None = None,
+        cwd: Path | None = None,
+    ) -> Running:
+        """Start a command that is ended with the fleet. `env` replaces the fleet's variables."""
+        env = self.env if env is None else env
+        self.started.append(Running(*words, env=env, cwd=cwd or self.folder, wrapped=wrapped))
+        return self.started[-1]
+
+    def add(self, name: str, words: Flags, flags: Flags = (), **options: Any) -> Machine:
+        """Start any service. `options` are those of `Machine`."""
+        self.machines[name] = Machine(self, name, words, flags, **options)
+        return self.machines[name]
 
     def node(
-        self,
-        name: str,
-        *flags: str,
-        wrapped: Flags = (),
-        into: str | None = None,
-        follow: str = "app:*",
+        self, name: str, *flags: str, into: str | None = None, follow: str = "app:*", **options: Any
     ) -> Machine:
-        """Start a node."""
-        self.machines[name] = Machine(self, name, flags, wrapped, into or name, follow)
-        return self.machines[name]
+        """Start a node that joins the fleet's own tracker."""
+        words = ("node", "--join", self.at, "--follow", follow, "--into", into or name)
+        return self.add(name, words, flags, into=into, **{"port": 0} | options)
+
+    def member(
+        self, name: str, *flags: str, by: Sequence[str] = (), follow: str = "", **options: Any
+    ) -> Machine:
+        """Start a node that joins by these addresses, or is the first of its fleet."""
+        words = ["node", "--into", name, *(word for address in by for word in ("--join", address))]
+        words += ["--follow", follow] if follow else []
+        return self.add(name, words, flags, **options)
+
+    def tracker(self, name: str, *flags: str, **options: Any) -> Machine:
+        """Start a tracker and origin."""
+        return self.add(name, ["serve"], flags, **options)
+
+    def api_of(self, machine: Machine) -> Api:
+        return Api(machine.port, self.key, self.tls)
+
+    def knows(self, *names: str) -> None:
+        """Wait until the fleet's own tracker has heard of these machines."""
+        ports = {self.machines[name].port for name in names}
+
+        def joined() -> bool:
+            return ports <= {node["port"] for node in self.api.json("nodes")}
+
+        until(joined, f"{names} to join")
+
+    def all_know(self, *names: str, within_s: float = PATIENCE_S) -> None:
+        """Wait until each of these machines (all, if none is named) knows all others."""
+        machines = [self.machines[name] for name in names or self.machines]
+        ports = {machine.port for machine in machines}
+        for machine in machines:
+            until(partial(machine.knows, ports), f"{machine.name} to know all", within_s)
+
+    # --- commands --------------------------------------------------------------------------------
 
     def run(self, *words: str) -> Done:
         """Run a short command to its end."""
@@ -229,22 +356,32 @@ class Fleet:
         """The result of a command that works, and may take its time."""
         return self.start(*words).event("result", within_s=within_s)
 
+    def call_plain(self, *words: str, **env: str) -> Done:
+        """Run a short command to its end in this process, which is faster than `run`."""
+        return call(*words, env=self.env | env, cwd=self.folder)
+
+    def call(self, *words: str, **env: str) -> Done:
+        """The same with --json."""
+        return self.call_plain(*words, "--json", **env)
+
+    def ask(self, *words: str) -> dict[str, Any]:
+        """The result of a short command that works, run in this process."""
+        done = self.call(*words)
+        assert done.code == 0 and done.final["type"] == "result", done.out + done.err
+        return done.final
+
     def push(self, path: Path, reference: str) -> Manifest:
-        """Publish; nodes fetch from now on."""
+        """Publish at the fleet's own tracker; nodes fetch from now on."""
         pushed = self.result("push", str(path), reference)
         return self.manifest(ArtifactId(pushed["artifact"]))
 
-    def manifest(self, artifact: ArtifactId) -> Manifest:
-        return Manifest.parse(self.api.bytes(f"/api/v1/artifacts/{artifact}/manifest"))
+    def publish(self, path: Path, reference: str, at: Machine) -> ArtifactId:
+        """Publish at a machine; others fetch from now on."""
+        return ArtifactId(self.ask("push", str(path), reference, "--at", at.at)["artifact"])
 
-    def knows(self, *names: str) -> None:
-        """Wait until the tracker has heard of these machines."""
-        ports = {self.machines[name].port for name in names}
-
-        def joined() -> bool:
-            return ports <= {node["port"] for node in self.api.json("nodes")}
-
-        until(joined, f"{names} to join")
+    def manifest(self, artifact: str, at: Machine | None = None) -> Manifest:
+        """The manifest of an artifact, from the fleet's own tracker or from a machine."""
+        return Manifest.parse((at or self).api.bytes(f"/api/v1/artifacts/{artifact}/manifest"))
 
     def owed(self, manifest: Manifest) -> set[int]:
         """Chunks of a first version that no machine has yet; once empty, the origin is not needed

@@ -142,3 +142,9 @@ def same_bytes(one: Path, other: Path) -> bool:
                 return False
             if not piece:
                 return True
+
+
+def make_file(path: Path, size_bytes: int, seed: int = 7) -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(random.Random(seed).randbytes(size_bytes))
+    return path

@@ -20,9 +20,9 @@ from strew.protocol.releases import VOLUMES_MAX, Deployment, Pods
 from strew.tracker.view import followers
 from tests.agent.volumes.test_volumes import ask
 from tests.discovery.announce.makers import artifact_id
-from tests.support.machines import Machine
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, call, environment, until
+from tests.support.trees import make_file
 
 CHECKS_S = 70.0
 """Two checks of a process."""
@@ -31,13 +31,13 @@ PODS_AWAY_S = 150.0
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Members]:
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     monkeypatch.setattr(followers, "PODS_AWAY_S", PODS_AWAY_S)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         yield fleet
 
 
-def push(fleet: Members, at: Process, reference: str, seed: int, size_bytes: int = 1000) -> str:
+def push(fleet: Fleet, at: Machine, reference: str, seed: int, size_bytes: int = 1000) -> str:
     file = make_file(fleet.folder / "source/model/weights", size_bytes, seed)
     return fleet.publish(file.parent, reference, at)
 
@@ -46,12 +46,12 @@ def take(node: Machine, pod: str, reference: str) -> str:
     return ask(node, Take(pod, pod, reference, ("*",))).artifact
 
 
-def mount(node: Process, pod: str, reference: str) -> None:
+def mount(node: Machine, pod: str, reference: str) -> None:
     until(lambda: take(node, pod, reference), reference)
     time.sleep(6)  # the pause between two announces
 
 
-def names(process: Process) -> list[str]:
+def names(process: Machine) -> list[str]:
     return sorted(record["reference"] for record in process.api.json("names"))
 
 
@@ -59,7 +59,7 @@ def copies(*folders: Path) -> int:
     return len({path.stat().st_ino for top in folders for path in top.rglob("weights")})
 
 
-def run(fleet: Members, *words: str) -> Done:
+def run(fleet: Fleet, *words: str) -> Done:
     """A command without --json."""
     return call(*words, env=fleet.env, cwd=fleet.folder)
 
@@ -71,7 +71,7 @@ def sums(result: dict[str, Any]) -> list[tuple[str | None, int, int, int]]:
     ]
 
 
-def samples(process: Process, metric: str) -> list[str]:
+def samples(process: Machine, metric: str) -> list[str]:
     lines = process.api.bytes("/metrics").decode().splitlines()
     return [line.removeprefix(metric) for line in lines if line.startswith(metric + "{")]
 
@@ -79,7 +79,7 @@ def samples(process: Process, metric: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.guard("lost data")
 @pytest.mark.virtual
-def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Members) -> None:
+def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Fleet) -> None:
     serve = fleet.tracker("serve", "--keep=2")
     node, slow = (
         fleet.member("node", by=[serve.at]),
@@ -109,7 +109,7 @@ def test_a_tracker_spares_what_pods_use_and_removes_it_afterwards(fleet: Members
 
 @pytest.mark.slow
 @pytest.mark.virtual
-def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: Members) -> None:
+def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: Fleet) -> None:
     serve = fleet.tracker("serve", "--keep=1")
     node = fleet.member("node", by=[serve.at])
     push(fleet, serve, "model:1", 1)
@@ -147,7 +147,7 @@ def test_restarts_lose_no_use_and_a_dead_machine_spares_nothing_for_ever(fleet: 
 @pytest.mark.slow
 @pytest.mark.guard("lost data")
 @pytest.mark.virtual
-def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Members) -> None:
+def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Fleet) -> None:
     first = fleet.tracker("first")
     token = fleet.call("token", "new", "--role=join", "--tracker", "--at", first.at).final["token"]
     second = fleet.tracker("second", "--keep-for=1s", "--join", first.at, "--join-token", token)
@@ -175,7 +175,7 @@ def test_a_tracker_spares_what_the_nodes_of_another_use(fleet: Members) -> None:
 @pytest.mark.slow
 @pytest.mark.guard("lost data")
 @pytest.mark.virtual
-def test_a_node_spares_what_its_pods_use_also_without_a_tracker(fleet: Members) -> None:
+def test_a_node_spares_what_its_pods_use_also_without_a_tracker(fleet: Fleet) -> None:
     origin = fleet.member("origin")
     node = fleet.member("node", "--keep=1", "--layout=releases", by=[origin.at], follow="model:*")
     fleet.all_know()
@@ -202,7 +202,7 @@ def test_a_node_spares_what_its_pods_use_also_without_a_tracker(fleet: Members) 
 
 @pytest.mark.slow
 @pytest.mark.virtual
-def test_commands_and_metrics_show_the_pods(fleet: Members) -> None:
+def test_commands_and_metrics_show_the_pods(fleet: Fleet) -> None:
     serve = fleet.tracker("serve")
     at = ("--at", serve.at)
     one, two = (fleet.member(name, by=[serve.at]) for name in ("one", "two"))
@@ -246,7 +246,7 @@ def test_commands_and_metrics_show_the_pods(fleet: Members) -> None:
 
 @pytest.mark.slow
 def test_the_python_api_warns_and_metrics_keep_to_the_scope(
-    fleet: Members, caplog: pytest.LogCaptureFixture
+    fleet: Fleet, caplog: pytest.LogCaptureFixture
 ) -> None:
     serve = fleet.tracker("serve")
     node = fleet.member("node", by=[serve.at])

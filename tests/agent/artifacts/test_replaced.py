@@ -13,7 +13,8 @@ from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.artifacts.test_http_readers import DATA, chunk
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -105,7 +106,7 @@ async def test_a_replaced_version_gives_way_on_a_full_disk(tmp_path):
 @pytest.mark.parametrize("kind", ["tracker", "member"])
 @pytest.mark.parametrize("tag", ["1", "3"])
 def test_a_push_waits_until_a_held_version_is_in_place_again(tmp_path, kind, tag):
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         origin = getattr(fleet, kind)("origin")
         node = fleet.member("node", by=[origin.at], follow="app:*")
         fleet.all_know()

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from strew.telemetry.view import MachineRow
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.virtual
 
@@ -19,14 +20,14 @@ RATE = "2M"
 CELLS = MachineRow.__struct_fields__.index("cells")
 
 
-def board(process: Process, artifact: str) -> dict[str, Any]:
+def board(process: Machine, artifact: str) -> dict[str, Any]:
     return dict(process.api.json(f"swarms/{artifact}/board"))
 
 
 @pytest.mark.slow
 @pytest.mark.story
 def test_any_member_shows_the_transfer_it_takes_part_in(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.member("first", "--rate-up", RATE, follow="app:*")
         second = fleet.member("second", "--rate", RATE, by=[first.at], follow="app:*")
         fleet.all_know()
@@ -70,7 +71,7 @@ def test_any_member_shows_the_transfer_it_takes_part_in(tmp_path: Path) -> None:
 
 
 def test_whoever_looks_for_a_tracker_is_told_that_a_node_is_none(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         only = fleet.member("only")
         request = urllib.request.Request(
             f"http://{only.at}/api/v1/events?kinds=publication",

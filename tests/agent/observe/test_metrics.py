@@ -31,8 +31,8 @@ from tests.agent.artifacts.test_pod_use import take
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.discovery.announce.makers import announce
 from tests.support.machines import Fleet
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 ROOT = Path(__file__).parents[3]
 

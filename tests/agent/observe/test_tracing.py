@@ -16,8 +16,8 @@ from strew.agent.observe.tracing import trace_id_of
 from tests.client.get.test_download_without_node import outsider_of
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import Fleet
-from tests.support.members import Members, make_file
 from tests.support.processes import call, environment, until
+from tests.support.trees import make_file
 
 trace_service = pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
 
@@ -182,7 +182,7 @@ def test_what_is_no_collectors_address_is_refused(tmp_path: Path, text: str) -> 
 
 @pytest.mark.slow
 def test_a_download_with_a_read_token_has_a_span(tmp_path: Path, collector: Collector) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         home, env = outsider_of(fleet, serve)
         (tmp_path / "model").write_bytes(b"weights")

@@ -31,9 +31,9 @@ from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
 from strew.store.disk import DiskStore
 from strew.tasks import running
-from tests.support.machines import Machine
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -41,18 +41,18 @@ UNWANTED_S = 30.0
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Members]:
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     monkeypatch.setattr(keeping, "UNWANTED_S", UNWANTED_S)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.tracker("serve")
         yield fleet
 
 
-def member(fleet: Members, name: str, *flags: str) -> Process:
+def member(fleet: Fleet, name: str, *flags: str) -> Machine:
     return fleet.member(name, *flags, by=[fleet.machines["serve"].at])
 
 
-def push(fleet: Members, reference: str, seed: int, size_bytes: int = 100_000) -> bytes:
+def push(fleet: Fleet, reference: str, seed: int, size_bytes: int = 100_000) -> bytes:
     file = make_file(fleet.folder / "source/model/weights", size_bytes, seed)
     fleet.publish(file.parent, reference, fleet.machines["serve"])
     return file.read_bytes()
@@ -65,16 +65,16 @@ def ask(node: Machine, call: Call) -> Answer:
         return msgspec.json.decode(connection.recv(1 << 16), type=Answer)
 
 
-def take(node: Process, volume: str, reference: str) -> Answer:
+def take(node: Machine, volume: str, reference: str) -> Answer:
     return ask(node, Take(volume, "pod", reference, ("model:*",)))
 
 
-def weights(node: Process, volume: str, reference: str) -> Path:
+def weights(node: Machine, volume: str, reference: str) -> Path:
     artifact = until(lambda: take(node, volume, reference).artifact, reference)
     return files_of(node.data, artifact) / "weights"
 
 
-def driver_of(fleet: Members, node: Process, monkeypatch: pytest.MonkeyPatch) -> CsiDriver:
+def driver_of(fleet: Fleet, node: Machine, monkeypatch: pytest.MonkeyPatch) -> CsiDriver:
     connect = asyncio.open_unix_connection  # virtual sockets know their names only as bytes
     monkeypatch.setattr(asyncio, "open_unix_connection", lambda name: connect(name.encode()))
     return CsiDriver(node.data, fleet.folder, {"shop": ("model:*",)})
@@ -85,7 +85,7 @@ def copies(*folders: Path) -> int:
 
 
 @pytest.mark.story
-def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Members) -> None:
+def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Fleet) -> None:
     first, second, idle = (member(fleet, name) for name in ("first", "second", "idle"))
     assert take(first, "a", "model:1").code == "not-found"
     content = push(fleet, "model:1", 1)
@@ -103,7 +103,7 @@ def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Membe
 
 
 @pytest.mark.guard("false success")
-def test_current_is_the_version_that_is_active_for_the_machine(fleet: Members) -> None:
+def test_current_is_the_version_that_is_active_for_the_machine(fleet: Fleet) -> None:
     flags = ("--follow", "model:*", "--layout", "releases")
     nodes = member(fleet, "canary", *flags, "--label", "wave=canary"), member(fleet, "other")
     fleet.env["STREW_AT"] = fleet.machines["serve"].at
@@ -121,7 +121,7 @@ def test_current_is_the_version_that_is_active_for_the_machine(fleet: Members) -
 
 @pytest.mark.parametrize("flags", [(), ("--follow", "model:*")], ids=["asked", "followed"])
 def test_a_volume_keeps_its_version_until_it_is_released(
-    fleet: Members, flags: tuple[str, ...]
+    fleet: Fleet, flags: tuple[str, ...]
 ) -> None:
     node = member(fleet, "node", *flags)
     old = push(fleet, "model:1", 1)
@@ -145,7 +145,7 @@ def test_a_volume_keeps_its_version_until_it_is_released(
     assert not os.listdir(node.data / "volumes")
 
 
-def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Members) -> None:
+def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Fleet) -> None:
     node = member(fleet, "node", "--rate-down", "1k")
     push(fleet, "model:1", 1, 2_000_000)
     assert take(node, "a", "model:1").problem == "downloading model:1: 0 B of 1.91 MiB"
@@ -155,7 +155,7 @@ def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Members)
 
 
 def test_a_download_ends_with_the_last_volume_that_waits_for_it(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = member(fleet, "node", "--rate-down", "1k")
     push(fleet, "model:1", 1, 2_000_000)
@@ -184,7 +184,7 @@ def test_a_download_ends_with_the_last_volume_that_waits_for_it(
 
 
 def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reported: list[list[VolumeUse]] = []
     run = Volumes.run
@@ -221,7 +221,7 @@ def test_the_use_of_versions_is_reported_and_outlasts_a_restart(
 
 
 def test_deleting_the_links_of_a_version_stops_no_other(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     may_end, remove = threading.Event(), folder.remove_artifact
 
@@ -244,7 +244,7 @@ def test_deleting_the_links_of_a_version_stops_no_other(
 
 
 @pytest.mark.guard("false success")
-def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Members) -> None:
+def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Fleet) -> None:
     node = member(fleet, "node")
     for tag, name in (("1", "model"), ("2", "renamed")):
         source = make_file(fleet.folder / name / "weights", 2_000_000, 1)
@@ -278,7 +278,7 @@ def test_versions_share_a_file_and_each_mount_notices_its_changes(fleet: Members
 
 
 @pytest.mark.guard("invariant 3")
-def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Members) -> None:
+def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Fleet) -> None:
     node = member(fleet, "node", "--follow", "model:*")
     content = push(fleet, "model:1", 1)
     path, followed = weights(node, "a", "model:1"), node.into / "model/weights"
@@ -291,7 +291,7 @@ def test_an_edit_of_a_followed_version_is_kept_and_given_to_no_pod(fleet: Member
 
 
 @pytest.mark.guard("invariant 13")
-def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
+def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Fleet) -> None:
     node = member(fleet, "node", "--store-limit", "1M")
     push(fleet, "model:1", 1, 700_000)
     push(fleet, "model:2", 2, 700_000)
@@ -304,7 +304,7 @@ def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
     until(lambda: copies(node.data) == 2, "the deletion of the released version")
 
 
-def test_keep_does_not_hold_a_version_that_only_pods_have_used(fleet: Members) -> None:
+def test_keep_does_not_hold_a_version_that_only_pods_have_used(fleet: Fleet) -> None:
     node = member(fleet, "node", "--store-limit", "1M", "--keep", "2")
     for tag in (1, 2):
         push(fleet, f"model:{tag}", tag, 700_000)
@@ -315,7 +315,7 @@ def test_keep_does_not_hold_a_version_that_only_pods_have_used(fleet: Members) -
 
 
 def test_a_node_that_starts_during_a_call_asks_the_trackers(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = member(fleet, "node")
     push(fleet, "model:1", 1)
@@ -340,7 +340,7 @@ def test_a_node_that_starts_during_a_call_asks_the_trackers(
 
 
 def test_links_that_cannot_be_deleted_are_deleted_later(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise DiskError("no space left on device")
@@ -355,7 +355,7 @@ def test_links_that_cannot_be_deleted_are_deleted_later(
     assert not os.listdir(node.data / "volumes")
 
 
-def test_a_file_with_a_new_time_is_given_to_a_new_volume(fleet: Members) -> None:
+def test_a_file_with_a_new_time_is_given_to_a_new_volume(fleet: Fleet) -> None:
     node = member(fleet, "node")
     content = push(fleet, "model:1", 1)
     os.utime(weights(node, "a", "model:1"), (1, 1))
@@ -364,7 +364,7 @@ def test_a_file_with_a_new_time_is_given_to_a_new_volume(fleet: Members) -> None
 
 
 def test_a_full_disk_is_the_reason_also_during_a_retry(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = member(fleet, "node", "--keep-free", "1000T")
     push(fleet, "model:1", 1)
@@ -383,7 +383,7 @@ def test_a_full_disk_is_the_reason_also_during_a_retry(
 
 
 @pytest.mark.guard("false success")
-def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:
+def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Fleet) -> None:
     node = member(fleet, "node")
     content = push(fleet, "model:1", 1)
     weights(node, "a", "model:1")
@@ -394,7 +394,7 @@ def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:
 
 
 @pytest.mark.guard("A pod mounts only allowed names")
-def test_names_must_be_allowed_and_trusted(fleet: Members) -> None:
+def test_names_must_be_allowed_and_trusted(fleet: Fleet) -> None:
     node = member(fleet, "node")
     wary = member(fleet, "wary", "--trust", SigningKey(bytes(32)).public.text)
     push(fleet, "model:1", 1)
@@ -409,7 +409,7 @@ def test_names_must_be_allowed_and_trusted(fleet: Members) -> None:
     assert weights(node, "a", ids[0]).exists()
 
 
-def test_a_node_that_the_fleet_refuses_is_not_ready(fleet: Members) -> None:
+def test_a_node_that_the_fleet_refuses_is_not_ready(fleet: Fleet) -> None:
     node = member(fleet, "node")
     fleet.all_know()
     assert node.api.bytes("/readyz") == b"ready\n"

@@ -19,8 +19,8 @@ from strew_experiments.lab import namespaces
 from tests.discovery.announce.makers import announce, peer_id, record
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 from tests.tracker.served import KEY, served
 
 OWN, OTHER = peer_id(1), peer_id(2)

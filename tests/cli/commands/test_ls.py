@@ -8,19 +8,20 @@ from typing import Any
 import pytest
 
 from tests.cli.terminals import OnTerminal
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
 from tests.support.processes import PATIENCE_S, until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
-    with Members(tmp_path) as fleet:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, empty=True) as fleet:
         yield fleet
 
 
-def test_names_and_an_upload_under_way(fleet: Members, tmp_path: Path) -> None:
+def test_names_and_an_upload_under_way(fleet: Fleet, tmp_path: Path) -> None:
     serve = fleet.tracker("serve")
     fleet.env["STREW_AT"] = serve.at
     artifact = fleet.publish(make_file(tmp_path / "app", 300_000), "team/app:1.0", serve)
@@ -46,7 +47,7 @@ def test_names_and_an_upload_under_way(fleet: Members, tmp_path: Path) -> None:
 
 
 @pytest.mark.virtual
-def test_a_withdrawn_name_is_listed_no_more(fleet: Members, tmp_path: Path) -> None:
+def test_a_withdrawn_name_is_listed_no_more(fleet: Fleet, tmp_path: Path) -> None:
     """Also while it is being deleted; an earlier version is, and can be named again."""
     serve = fleet.tracker("serve")
     fleet.env["STREW_AT"] = serve.at

@@ -7,15 +7,16 @@ from pathlib import Path
 import pytest
 
 from strew.client.machine.running_node import SOCKET_FILE, running_node
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, call, until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 
 @pytest.fixture
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
-    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    with Fleet(tmp_path_factory.mktemp("fleet"), empty=True) as fleet:
         tracker = fleet.tracker("tracker")
         trusted = tracker.running.event("listening")["publisher"]
         fleet.member("node", "--trust", trusted, by=[tracker.at], follow="app:*")
@@ -23,11 +24,11 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
 
 
 @pytest.fixture
-def node(fleet: Members) -> Process:
+def node(fleet: Fleet) -> Machine:
     return fleet.machines["node"]
 
 
-def typed(fleet: Members, *words: str) -> Done:
+def typed(fleet: Fleet, *words: str) -> Done:
     """Run a command as in another terminal, which lacks the fleet key."""
     env = {name: value for name, value in fleet.env.items() if name != "STREW_FLEET_KEY"}
     return call(*words, "--json", env=env, cwd=fleet.folder)
@@ -37,20 +38,20 @@ def levels(done: Done) -> dict[str, str]:
     return {finding["check"]: finding["level"] for finding in done.final["findings"]}
 
 
-def test_doctor_checks_the_running_node(fleet: Members) -> None:
+def test_doctor_checks_the_running_node(fleet: Fleet) -> None:
     found = levels(typed(fleet, "doctor"))
     checks = ("fleet key", "tracker", "reached", "trust", "sharing", "target")
     assert [found[check] for check in checks] == ["ok"] * len(checks)
 
 
-def test_doctor_says_what_it_cannot_check_without_a_key(fleet: Members, tmp_path: Path) -> None:
+def test_doctor_says_what_it_cannot_check_without_a_key(fleet: Fleet, tmp_path: Path) -> None:
     at = fleet.machines["tracker"].at
     done = typed(fleet, "doctor", "--join", at, "--listen", "127.0.0.1:0", "--data", str(tmp_path))
     assert levels(done)["reached"] == "warning"
     assert "not checked" in done.out
 
 
-def test_verify_repairs_from_the_tracker_of_the_node(fleet: Members, node: Process) -> None:
+def test_verify_repairs_from_the_tracker_of_the_node(fleet: Fleet, node: Machine) -> None:
     file = make_file(fleet.folder / "1/app", 1000)
     node.has(file, fleet.publish(file, "app:1", fleet.machines["tracker"]), within_s=60)
     (node.into / "app").write_text("edited")
@@ -60,7 +61,7 @@ def test_verify_repairs_from_the_tracker_of_the_node(fleet: Members, node: Proce
 
 
 @pytest.mark.guard("security hole")
-def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Members) -> None:
+def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Fleet) -> None:
     assert typed(fleet, "ls").code == 0
     assert typed(fleet, "rm", "app:1").code == 9
     assert typed(fleet, "ls", "--fleet-key", "ab" * 32).code == 5
@@ -68,9 +69,7 @@ def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Members) -> N
 
 @pytest.mark.guard("Secrets stay private")
 @pytest.mark.real
-def test_the_key_is_told_only_for_the_secret_and_is_not_stored(
-    fleet: Members, node: Process
-) -> None:
+def test_the_key_is_told_only_for_the_secret_and_is_not_stored(fleet: Fleet, node: Machine) -> None:
     told = running_node(node.data)
     assert told is not None and told.settings.fleet_key == fleet.key.text
     name, secret = (node.data / SOCKET_FILE).read_bytes().split()

@@ -12,8 +12,8 @@ import pytest
 
 from strew.cli.terminal import streams
 from strew.cli.terminal.streams import BackgroundWriter
-from tests.support.members import make_file
 from tests.support.processes import call, environment, until
+from tests.support.trees import make_file
 
 LINE = b"x" * 99 + b"\n"
 

@@ -20,7 +20,8 @@ from strew.net.ports.datagram import DatagramPort
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
+from tests.support.trees import make_file
 
 ARTIFACT = ArtifactId("blake3:" + "0" * 64)
 
@@ -111,7 +112,7 @@ def test_a_node_that_is_asked_sends_although_no_datagram_arrives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(DatagramPort, "_read", lambda port: port._socket.recv(1))
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         node = fleet.member("node")
         file = make_file(tmp_path / "source/app", 100_000)
         fleet.publish(file, "app:1", node)

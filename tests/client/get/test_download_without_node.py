@@ -9,9 +9,9 @@ import pytest
 
 from strew.errors import InUseError, NoRoomError
 from strew.store.merge.store import MergingStore
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, environment
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,7 @@ CALLS = (
 """Each updates what the one before it has downloaded."""
 
 
-def outsider_of(fleet: Members, serve: Process) -> tuple[Path, dict[str, str]]:
+def outsider_of(fleet: Fleet, serve: Machine) -> tuple[Path, dict[str, str]]:
     """Make the home and the environment of a user who has only a read token."""
     (home := fleet.folder / "outsider").mkdir()
     new = ("token", "new", "--role", "read", "--scope", "model:*", "--data", str(serve.data))
@@ -54,7 +54,7 @@ def outsider_of(fleet: Members, serve: Process) -> tuple[Path, dict[str, str]]:
 
 
 def test_a_download_with_a_read_token_has_no_node_and_no_port(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         home, env = outsider_of(fleet, serve)
         make_file(tmp_path / "model/config", 100)
@@ -88,7 +88,7 @@ def test_it_fails_at_a_full_disk_resumes_and_waits_for_a_target_in_use(
 
         monkeypatch.setattr(MergingStore, step, failing)
 
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         home, env = outsider_of(fleet, serve)
         fleet.publish(file := make_file(tmp_path / "model", 1_000_000), "model:1", serve)

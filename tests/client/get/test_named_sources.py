@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from strew.content.reference import parse_address
-from tests.support.members import Members, make_file
-from tests.support.trees import same_bytes
+from tests.support.machines import Fleet
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -28,7 +28,7 @@ async def test_a_source_is_the_node_that_answers_at_its_address(tmp_path: Path, 
         await asyncio.gather(pass_on(reader, onward), pass_on(answers, writer))
 
     with (
-        Members(tmp_path) as fleet,
+        Fleet(tmp_path, empty=True) as fleet,
         closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as at,
     ):
         serve = fleet.tracker("serve")

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from strew.content.digest import ArtifactId
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -18,8 +19,8 @@ RATE = "3M"
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Members:
-    return Members(tmp_path)
+def fleet(tmp_path: Path) -> Fleet:
+    return Fleet(tmp_path, empty=True)
 
 
 def ends(running: Running) -> int:
@@ -28,7 +29,7 @@ def ends(running: Running) -> int:
 
 
 def publish(
-    fleet: Members, tracker: Process, tag: int, size_bytes: int = SIZE_BYTES
+    fleet: Fleet, tracker: Machine, tag: int, size_bytes: int = SIZE_BYTES
 ) -> tuple[Path, ArtifactId]:
     path = make_file(fleet.folder / str(tag) / "app", size_bytes, tag)
     return path, fleet.publish(path, f"app:{tag}", tracker)
@@ -38,13 +39,13 @@ def left_in(folder: Path) -> list[str]:
     return sorted(name for name in os.listdir(folder) if name.startswith(".strew-"))
 
 
-def fetches(fleet: Members) -> list[Path]:
+def fetches(fleet: Fleet) -> list[Path]:
     return list(fleet.folder.glob("**/fetch/*"))
 
 
 @pytest.mark.guard("lost data")
 @pytest.mark.parametrize("other", ["the same", "another version"])
-def test_two_commands_for_one_path_end_well(fleet: Members, other: str) -> None:
+def test_two_commands_for_one_path_end_well(fleet: Fleet, other: str) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
         first, _ = publish(fleet, tracker, 1)
@@ -59,7 +60,7 @@ def test_two_commands_for_one_path_end_well(fleet: Members, other: str) -> None:
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
 
-def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
+def test_a_command_takes_over_from_one_that_was_killed(fleet: Fleet) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
         first, _ = publish(fleet, tracker, 1)
@@ -76,7 +77,7 @@ def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
 
 
 @pytest.mark.guard("lost data")
-def test_a_command_for_a_file_that_a_node_installs(fleet: Members) -> None:
+def test_a_command_for_a_file_that_a_node_installs(fleet: Fleet) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
         node = fleet.member("node", by=[tracker.at], follow="app:*")
@@ -89,7 +90,7 @@ def test_a_command_for_a_file_that_a_node_installs(fleet: Members) -> None:
 
 
 @pytest.mark.real
-def test_a_repair_beside_a_download_of_the_same_file(fleet: Members) -> None:
+def test_a_repair_beside_a_download_of_the_same_file(fleet: Fleet) -> None:
     with fleet:
         tracker = fleet.tracker("tracker")
         first, _ = publish(fleet, tracker, 1)
@@ -106,7 +107,7 @@ def test_a_repair_beside_a_download_of_the_same_file(fleet: Members) -> None:
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
 
-def test_two_pushes_of_one_file(fleet: Members) -> None:
+def test_two_pushes_of_one_file(fleet: Fleet) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-down", RATE)
         path = make_file(fleet.folder / "app", SIZE_BYTES)
@@ -118,7 +119,7 @@ def test_two_pushes_of_one_file(fleet: Members) -> None:
 
 
 @pytest.mark.real
-def test_what_a_killed_command_and_a_node_without_its_data_folder_left(fleet: Members) -> None:
+def test_what_a_killed_command_and_a_node_without_its_data_folder_left(fleet: Fleet) -> None:
     """A new version of the file makes it useless. The first two downloads would take minutes, so
     they cannot end before they are killed."""
     with fleet:

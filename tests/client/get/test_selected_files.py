@@ -11,8 +11,9 @@ import pytest
 import strew
 from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, environment
+from tests.support.trees import make_file
 
 SIZES = {
     "config.json": 100,
@@ -30,8 +31,8 @@ EDGE_BYTES = 4 * 100_000
 class Published:
     """A fleet that has the folder `model` as model:1."""
 
-    fleet: Members
-    serve: Process
+    fleet: Fleet
+    serve: Machine
     artifact: str
 
     def call(self, *words: str, code: int = 0) -> dict[str, Any]:
@@ -45,7 +46,7 @@ class Published:
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Published]:
-    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("fleet"), empty=True) as fleet:
         serve = fleet.tracker("serve")
         for seed, (path, size_bytes) in enumerate(SIZES.items()):
             make_file(fleet.folder / "model" / path, size_bytes, seed)

@@ -12,9 +12,9 @@ from strew.client.fleet.waiting import RESTART_S
 from strew.fleet_key import FleetKey
 from strew.security.certificates.own import has_enrolled
 from strew.security.trust.keys import member_key
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, call, environment, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -23,9 +23,9 @@ pytestmark = pytest.mark.slow
 class Outsider:
     """Somebody who has tokens of a fleet, in which `node` follows `model:1`."""
 
-    fleet: Members
-    serve: Process
-    node: Process
+    fleet: Fleet
+    serve: Machine
+    node: Machine
     tokens: dict[str, str]
 
     def get(self, folder: Path, *words: str, scope: str = "model:*") -> Done:
@@ -35,7 +35,7 @@ class Outsider:
 
 @pytest.fixture(scope="module")
 def outsider(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Outsider]:
-    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("fleet"), empty=True) as fleet:
         serve = fleet.tracker("serve")
         node = fleet.member("node", by=[serve.at], follow="model:1")
         make_file(fleet.folder / "model/weights", 3_000_000)
@@ -97,7 +97,7 @@ def test_a_trusted_key_is_obeyed(outsider: Outsider, tmp_path: Path) -> None:
 
 @pytest.mark.virtual
 def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.tracker("first")
         second = fleet.tracker("second", "--join", first.at)
         node = fleet.member("node", by=[first.at, second.at], follow="app:*")
@@ -123,7 +123,7 @@ def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
 @pytest.mark.guard("false success")
 @pytest.mark.virtual
 def test_a_name_waits_for_its_tracker_and_an_id_needs_none(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         node = fleet.member("node", by=[serve.at], follow="app:*")
         fleet.env["STREW_AT"] = serve.at
@@ -144,7 +144,7 @@ def test_a_name_waits_for_its_tracker_and_an_id_needs_none(tmp_path: Path) -> No
 
 @pytest.mark.virtual
 def test_a_node_of_a_fleet_without_a_tracker_says_what_a_name_means(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.member("first")
         node = fleet.member("node", by=[first.at], follow="app:*")
         fleet.all_know()
@@ -156,7 +156,7 @@ def test_a_node_of_a_fleet_without_a_tracker_says_what_a_name_means(tmp_path: Pa
 
 @pytest.mark.virtual
 def test_a_source_that_lacks_the_version_costs_nothing_of_the_rate(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         node = fleet.member("node", by=[serve.at])
         fleet.publish(make_file(tmp_path / "app", 2_000_000), "app:1", serve)

@@ -7,8 +7,8 @@ import pytest
 
 from strew.client.machine import unfinished
 from tests.support.machines import Fleet
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 
 @pytest.mark.slow

@@ -9,9 +9,10 @@ from unittest import mock
 import pytest
 
 import strew
-from tests.cli.test_commands_end_to_end import Fleet
+from tests.cli.followed import fleet_with_node
 from tests.end_to_end.access.test_locking import with_key
-from tests.support.processes import Done, call
+from tests.support.machines import Fleet
+from tests.support.processes import Done
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.guard("lost data")]
@@ -19,18 +20,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.guard("lost data")]
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    fleet = Fleet(tmp_path_factory.mktemp("empty"))
-    for folder in ("bare", "folders/a/b", "files", "logs/kept", "links"):
-        (fleet.folder / folder).mkdir(parents=True)
-    for file, text in {"good": "good", "void": "", "files/a": "", "logs/a.log": "text"}.items():
-        (fleet.folder / file).write_text(text)
-    (fleet.folder / "links/latest").symlink_to("v2")
-    yield fleet
-    fleet.stop()
+    with fleet_with_node(tmp_path_factory.mktemp("empty")) as fleet:
+        for folder in ("bare", "folders/a/b", "files", "logs/kept", "links"):
+            (fleet.folder / folder).mkdir(parents=True)
+        for file, text in {"good": "good", "void": "", "files/a": "", "logs/a.log": "text"}.items():
+            (fleet.folder / file).write_text(text)
+        (fleet.folder / "links/latest").symlink_to("v2")
+        yield fleet
 
 
 def push(fleet: Fleet, *words: str) -> Done:
-    return call("push", *words, "--json", env=fleet.env, cwd=fleet.folder)
+    return fleet.call("push", *words)
 
 
 @pytest.mark.parametrize(
@@ -47,8 +47,8 @@ def test_each_kind_of_empty_source_needs_size_0(
         for tag in "12":
             refused = push(fleet, path, f"{name}:{tag}", *flags)
             assert refused.code == 4 and f"would replace {name}:1" in refused.final["message"]
-        assert fleet.json("show", f"{name}:1")["size_bytes"] == 4
-        assert fleet.run("show", f"{name}:2").code == 3
+        assert fleet.ask("show", f"{name}:1")["size_bytes"] == 4
+        assert fleet.call_plain("show", f"{name}:2").code == 3
         assert push(fleet, path, f"{name}:2", *flags, "--size=0").code == 0
 
 
@@ -64,7 +64,7 @@ def test_a_link_is_content_and_size_0_is_checked(fleet: Fleet) -> None:
     assert push(fleet, "good", "tree:1").code == push(fleet, "links", "tree:2").code == 0
     assert push(fleet, "bare", "tree:3").code == 4
     assert push(fleet, "good", "tree:3", "--size=0").code == 4
-    assert fleet.run("show", "tree:3").code == 3
+    assert fleet.call_plain("show", "tree:3").code == 3
 
 
 def test_python_says_so_with_size(fleet: Fleet) -> None:

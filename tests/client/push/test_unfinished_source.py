@@ -27,7 +27,7 @@ def test_half_a_checkpoint_is_not_published_over_a_whole_one(fleet, source: str)
         for tag in "12":
             refused = push(fleet, source, f"{name}:{tag}")
             assert (refused.code, refused.final["code"]) == (1, "changed") and names_it(refused)
-        assert fleet.json("show", f"{name}:1")["size_bytes"] == 5
+        assert fleet.ask("show", f"{name}:1")["size_bytes"] == 5
         first = push(fleet, source, f"other-{name}:1")
         assert first.code == 0 and names_it(first)
     assert push(fleet, source, f"{name}:2").code == 0

@@ -13,8 +13,9 @@ from typing import Any, Self
 import pytest
 
 from strew.security.vault import ADMIN_FILE
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.slow
 
@@ -86,12 +87,12 @@ def sent_again(port: int, data: bytes) -> int:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
-    with Members(tmp_path) as members:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, empty=True) as members:
         yield members
 
 
-def state(fleet: Members, serve: Process) -> dict[str, Any]:
+def state(fleet: Fleet, serve: Machine) -> dict[str, Any]:
     """All that requests of this test can change."""
     tokens = fleet.call("token", "ls", "--at", serve.at, "--data", str(serve.data)).final["tokens"]
     return {
@@ -104,7 +105,7 @@ def state(fleet: Members, serve: Process) -> dict[str, Any]:
 
 @pytest.mark.guard("security hole")
 @pytest.mark.usefixtures("plain_http")
-def test_a_copied_request_changes_nothing(fleet: Members, tmp_path: Path) -> None:
+def test_a_copied_request_changes_nothing(fleet: Fleet, tmp_path: Path) -> None:
     serve = fleet.tracker("serve")
     admin = (serve.data / ADMIN_FILE).read_text().strip()
     file = make_file(tmp_path / "pushed/app.bin", 100_000)
@@ -148,7 +149,7 @@ def test_a_copied_request_changes_nothing(fleet: Members, tmp_path: Path) -> Non
     assert state(fleet, serve) == before
 
 
-def test_a_copied_bearer_token_would_change_something(fleet: Members) -> None:
+def test_a_copied_bearer_token_would_change_something(fleet: Fleet) -> None:
     """Else the test above would show nothing. strew 0.1.0 sends such requests."""
     serve = fleet.tracker("serve")
     admin = (serve.data / ADMIN_FILE).read_text().strip()

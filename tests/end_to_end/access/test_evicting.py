@@ -11,46 +11,28 @@ import pytest
 
 from strew.security.vault import ADMIN_FILE
 from tests.end_to_end.access.test_strict import Strict, refused
-from tests.support.machines import Fleet
-from tests.support.members import make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, environment, run, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
 
 
-class Guest:
-    """A machine with a home of its own, which was let in by a join token."""
-
-    def __init__(self, fleet: Fleet, folder: Path, name: str) -> None:
-        self.folder = folder / name
-        (self.folder / "home").mkdir(parents=True)
-        self.env = environment(self.folder / "home")
-        self._fleet = fleet
-
-    def start(self, token: str) -> Running:
-        env = self.env | ({"STREW_JOIN_TOKEN": token} if token else {})
-        self.running = Running(
-            *("node", "--join", self._fleet.at, "--follow", "app:*", "--into", "in"),
-            *("--listen", "127.0.0.1:0"),
-            env=env,
-            cwd=self.folder,
-        )
-        self._fleet._started.append(self.running)
-        self.at = f"127.0.0.1:{self.running.event('listening')['port']}"
-        return self.running
+def guest(fleet: Fleet, name: str) -> Machine:
+    """A machine with a home of its own, which is let in by a join token."""
+    env = {"STREW_JOIN_TOKEN": fleet.result("token", "new", "--role", "join")["token"]}
+    return fleet.node(name, into="in", home=fleet.folder / name, env=env)
 
 
 def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Path) -> None:
     folder = tmp_path / "fleet"
     folder.mkdir()
     with Fleet(folder) as fleet:
-        stays, leaves = (Guest(fleet, tmp_path, name) for name in ("stays", "leaves"))
-        for guest in (stays, leaves):
-            guest.start(fleet.result("token", "new", "--role", "join")["token"])
+        stays, leaves = guest(fleet, "stays"), guest(fleet, "leaves")
         until(lambda: len(fleet.api.json("nodes")) == 3, "both to join")
         publisher = fleet.result("token", "new", "--role", "publish")["token"]
         old = {"STREW_FLEET_KEY": fleet.key.text, "STREW_AT": fleet.at}
+        old["STREW_JOIN_TOKEN"] = ""
         pid = fleet.serve.process.pid
 
         for words, message in (
@@ -72,7 +54,8 @@ def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Pat
         assert leaves.running.process.poll() is None, "it goes on asking"
 
         assert stays.running.stop() == 0
-        stays.start(done["join_tokens"][stays.at])
+        stays.env["STREW_JOIN_TOKEN"] = done["join_tokens"][stays.at]
+        stays.start()
         fleet.result("push", str(path), "app:1")
         until(lambda: (stays.folder / "in/app.bin").exists(), "the new version where it follows")
         assert same_bytes(path, stays.folder / "in/app.bin")
@@ -117,8 +100,8 @@ def test_in_strict_a_certificate_ends_on_all_members(tmp_path: Path) -> None:
         for machine in (one, two):
             machine.done(manifest.id, within_s=90)
         assert not (gone.into / "app.bin").exists()
-        assert fleet.call("ls", env=fleet.env | shown_as(fleet, "gone")).code == 5
-        assert fleet.call("ls", env=fleet.env | shown_as(fleet, "two")).code == 0
+        assert fleet.call_as("ls", env=fleet.env | shown_as(fleet, "gone")).code == 5
+        assert fleet.call_as("ls", env=fleet.env | shown_as(fleet, "two")).code == 0
         assert one.running.stop() == 0
         one.start()
         hears(one.running, peer)

@@ -7,9 +7,9 @@ import pytest
 
 from strew.agent.fleet.saved_names import NAMES_FILE
 from tests.end_to_end.access.test_strict import Strict
-from tests.support.machines import Machine
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -23,7 +23,7 @@ def targets(process: Machine) -> set[str]:
 
 
 def test_a_retired_machine_is_forgotten_until_it_returns(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         at = ("--at", serve.at)
         retired = fleet.member("retired", by=[serve.at], follow="app:*")
@@ -52,7 +52,7 @@ def test_all_processes_forget_a_dead_machine_also_over_restarts(
     tmp_path: Path, has_tracker: bool
 ) -> None:
     """One of them is off while the machine is forgotten, and one is killed right afterwards."""
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.tracker("first") if has_tracker else fleet.member("first")
         other, off = (fleet.member(name, by=[first.at]) for name in ("other", "off"))
         dead = fleet.member("dead", by=[first.at], follow="app:*")

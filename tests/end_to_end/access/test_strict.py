@@ -30,9 +30,8 @@ from tests.discovery.announce.makers import announce
 from tests.discovery.gossip.makers import member
 from tests.security.certificates.issued import WEEK_S, Issuer, utc
 from tests.support.machines import Fleet, Machine
-from tests.support.members import make_file
 from tests.support.processes import Done, Running, call, until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 SIZE_BYTES = 8 << 20
 
@@ -58,17 +57,13 @@ class Strict(Fleet):
         files = self.issuer.files(name, for_s=for_s, at_s=at_s)
         return self.node(name, *flags, *shown(files))
 
-    def call(self, *words: str, env: dict[str, str]) -> Done:
-        """A short command of somebody with these variables."""
-        others = {name: value for name, value in self.env.items() if name not in variables()}
-        return call(*words, env=others | env, cwd=self.folder)
+    def variables_of(self, somebody: dict[str, str]) -> dict[str, str]:
+        """The fleet's variables, with these instead of its profile and certificate."""
+        return {name: text for name, text in self.env.items() if name not in variables()} | somebody
 
-    def stranger(self, *words: str, env: dict[str, str]) -> Running:
-        """A process of somebody with these variables."""
-        others = {name: value for name, value in self.env.items() if name not in variables()}
-        running = Running(*words, env=others | env, cwd=self.folder)
-        self._started.append(running)
-        return running
+    def call_as(self, *words: str, env: dict[str, str]) -> Done:
+        """A short command of somebody with these variables."""
+        return call(*words, env=self.variables_of(env), cwd=self.folder)
 
 
 def shown(files: TlsFiles) -> tuple[str, ...]:
@@ -148,7 +143,7 @@ def test_push_get_and_status_work_as_ever(fleet: Strict) -> None:
         assert fleet.issuer.authority.peer_of(name) in nodes, "ids are those of certificates"
     status = fleet.run("status", "app:1", "--json")
     assert status.code == 0, status.err
-    for running in fleet._started:
+    for running in fleet.started:
         assert "Traceback" not in running.errors
 
 
@@ -157,9 +152,9 @@ def test_a_command_with_the_certificate_of_a_node_warns(fleet: Strict) -> None:
     path = make_file(fleet.folder / "warned.bin", 1000)
     env = fleet.env | variables(fleet.issuer.files("spare"))
     for words in (("push", str(path), "warned:1"), ("get", "warned:1", "--output", "warned")):
-        done = fleet.call(*words, env=env)
+        done = fleet.call_as(*words, env=env)
         assert done.code == 0 and done.err.count("is that of a node") == 1, done.err
-    assert "warning" not in fleet.call("get", "warned:1", "-o", "again", env=fleet.env).err
+    assert "warning" not in fleet.call_as("get", "warned:1", "-o", "again", env=fleet.env).err
 
 
 @pytest.mark.slow
@@ -170,12 +165,12 @@ def test_a_limited_certificate_gets_only_its_names(fleet: Strict) -> None:
         fleet.result("push", str(path), f"{name}:9")
     files = fleet.issuer.files("partner", is_user=True, reads=("app:*",))
     env = fleet.env | variables(files)
-    assert fleet.call("get", "app:9", "--output", "partner.bin", env=env).code == 0
+    assert fleet.call_as("get", "app:9", "--output", "partner.bin", env=env).code == 0
     assert same_bytes(fleet.folder / "app-9.bin", fleet.folder / "partner.bin")
     hidden = fleet.result("show", "lib:9")["artifact"]
     for reference in ("lib:9", hidden):
-        refused(fleet.call("get", reference, env=env), "can read app:*, does not include")
-    assert "lib:9" not in fleet.call("ls", env=env).out
+        refused(fleet.call_as("get", reference, env=env), "can read app:*, does not include")
+    assert "lib:9" not in fleet.call_as("ls", env=env).out
 
 
 @pytest.mark.slow
@@ -232,7 +227,7 @@ def test_files_go_to_outside_tools_over_https(fleet: Strict, tmp_path: Path) -> 
 
 
 def test_a_plain_client_is_refused_in_one_line(fleet: Strict) -> None:
-    refused(fleet.call("ls", env={}), "give --tls-ca, --tls-cert and --tls-key")
+    refused(fleet.call_as("ls", env={}), "give --tls-ca, --tls-cert and --tls-key")
 
 
 def test_a_client_of_another_authority_is_refused_in_one_line(
@@ -240,9 +235,9 @@ def test_a_client_of_another_authority_is_refused_in_one_line(
 ) -> None:
     other = Issuer(tmp_path / "other")
     files = other.files("me", is_user=True)
-    refused(fleet.call("ls", env=variables(files)), "its certificate was rejected")
+    refused(fleet.call_as("ls", env=variables(files)), "its certificate was rejected")
     files = trusting(files, fleet.issuer)
-    refused(fleet.call("ls", env=variables(files)), "it does not know the CA")
+    refused(fleet.call_as("ls", env=variables(files)), "it does not know the CA")
 
 
 @pytest.mark.slow
@@ -254,10 +249,10 @@ def test_a_node_that_does_not_belong_ends_with_one_line(
     env = {}
     if kind != "plain":
         env = variables(trusting(Issuer(tmp_path / "other").files("evil"), fleet.issuer))
-    running = fleet.stranger(
+    running = fleet.start(
         *("node", "--join", fleet.at, "--listen", "127.0.0.1:0", "--follow", "app:*"),
         *("--into", str(tmp_path / "in"), "--data", str(tmp_path / "data")),
-        env=env,
+        env=fleet.variables_of(env),
     )
     until(lambda: running.process.poll() is not None, "it to be turned away")
     assert running.stop() == 6
@@ -412,7 +407,7 @@ def test_invalid_files_are_reported_and_not_loaded(tmp_path: Path) -> None:
 @pytest.mark.virtual
 def test_a_node_renews_its_certificate_with_a_serve_that_issues_them(tmp_path: Path) -> None:
     issuing = Strict(tmp_path)
-    issuing._flags = (*issuing._flags, "--tls-issuer", str(issuing.issuer.folder))
+    issuing.flags = (*issuing.flags, "--tls-issuer", str(issuing.issuer.folder))
     with issuing as fleet:
         assert fleet.tls is not None
         machine = fleet.machine("box", for_s=90, at_s=-55)  # due in two seconds

@@ -16,7 +16,7 @@ from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, com
 from tests.end_to_end.access.test_fellow_trackers import SECOND, join
 from tests.end_to_end.access.test_identity import lock, skip
 from tests.end_to_end.access.test_restoring import states
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -120,13 +120,13 @@ def test_no_use_comes_back(computers: list[Computer], trackers: list[Computer]) 
     assert let_in(token, [TRACKER, SECOND] * 2) == 1
 
 
-def new_token(members: Members, tracker: Process, *flags: str) -> str:
+def new_token(members: Fleet, tracker: Machine, *flags: str) -> str:
     where = ("--at", tracker.at, "--data", str(tracker.data))
     return str(members.call("token", "new", "--role=join", *flags, *where).final["token"])
 
 
-def wait_for_uses(members: Members, token: str, uses: int) -> None:
-    def counted(tracker: Process) -> list[int]:
+def wait_for_uses(members: Fleet, token: str, uses: int) -> None:
+    def counted(tracker: Machine) -> list[int]:
         listed = members.call("token", "ls", "--at", tracker.at, "--data", str(tracker.data))
         return [it["joined"] for it in listed.final["tokens"] if token.startswith(it["id"])]
 
@@ -136,7 +136,7 @@ def wait_for_uses(members: Members, token: str, uses: int) -> None:
 @pytest.mark.real
 @pytest.mark.system
 def test_trackers_on_one_database_grant_each_use_once(tmp_path: Path, database_url: str) -> None:
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         one, other = (members.tracker(name, "--state", database_url) for name in ("a", "b"))
         token = new_token(members, one, "--uses=7")
         wait_for_uses(members, token, 0)

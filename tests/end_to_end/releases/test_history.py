@@ -8,7 +8,6 @@ import pytest
 from tests.agent.install.test_install_paths import rot
 from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for, write
 from tests.support.machines import Fleet
-from tests.support.members import Members
 from tests.support.processes import call, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -219,7 +218,7 @@ def test_a_push_of_an_id_warns_if_only_nodes_have_the_files(tmp_path: Path) -> N
 
 def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path: Path) -> None:
     """The name was pushed before the machine came, so it has had no version."""
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         fleet.env["STREW_AT"] = serve.at
         for text in "12":
@@ -277,7 +276,7 @@ def test_verify_follows_the_link_to_the_active_version(tmp_path: Path) -> None:
 
 
 def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one = fleet.member("one", follow="app:*")
         two = fleet.member("two", by=[one.at], follow="app:*")
         fleet.all_know()

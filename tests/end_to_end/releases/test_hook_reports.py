@@ -9,7 +9,6 @@ from strew.agent.install import following
 from strew.protocol.releases import HOOK_RUNS
 from tests.end_to_end.releases.test_releases import wait_for, write
 from tests.support.machines import Fleet
-from tests.support.members import Members
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -91,7 +90,7 @@ def test_a_version_that_is_replaced_during_its_hook_does_not_stay_under_way(tmp_
 def test_a_push_at_the_failed_machine_runs_its_hook_again(tmp_path, monkeypatch, layout, first_at):
     """The machine becomes an origin, and must publish although it reports a failure."""
     monkeypatch.setattr(following, "CHECK_EVERY_S", 0.005)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         flags = ("--layout", layout, "--run", f"test -e {tmp_path}/mended")
         one = fleet.member("one", *flags, follow="app:*")
         fleet.member("two", by=[one.at])

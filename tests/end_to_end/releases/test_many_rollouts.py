@@ -17,8 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.support.machines import Api
-from tests.support.members import Members, Process
+from tests.support.machines import Api, Fleet, Machine
 from tests.support.processes import Running, until
 from tests.support.promises import Measured
 
@@ -51,7 +50,7 @@ class Version(NamedTuple):
         return f"app:{self.tag}"
 
 
-class Node(Process):
+class Node(Machine):
     """A machine that follows app:*, and whose hook keeps a log."""
 
     def __init__(self, fleet: "Production", *, is_ephemeral: bool, is_canary: bool) -> None:
@@ -100,7 +99,7 @@ class Node(Process):
 class Reader(Api):
     """The API of a tracker in a locked fleet, with a read token."""
 
-    def __init__(self, fleet: Members, tracker: Process, token: str) -> None:
+    def __init__(self, fleet: Fleet, tracker: Machine, token: str) -> None:
         tls = ssl.create_default_context(cafile=tracker.data / "tls/ca.pem")
         tls.check_hostname = False
         super().__init__(tracker.port, fleet.key, tls)
@@ -113,7 +112,7 @@ class Reader(Api):
         return {row["address"]: row | {"heard_s": 0} for row in rows}
 
 
-class Production(Members):
+class Production(Fleet):
     """A locked fleet, in which every second machine is ephemeral. It judges each command."""
 
     def set_up(self, seed: int) -> None:
@@ -413,7 +412,7 @@ EPISODES: list[Callable[[Production], None]] = [
 def test_each_exit_code_agrees_with_the_disks_and_the_hooks(
     tmp_path: Path, seed: int, measured: Measured
 ) -> None:
-    with Production(tmp_path) as fleet:
+    with Production(tmp_path, empty=True) as fleet:
         fleet.set_up(seed)
         for episode in [good_version, *fleet.rng.sample(EPISODES, len(EPISODES))]:
             print(episode)

@@ -10,7 +10,6 @@ import pytest
 from tests.end_to_end.releases.test_history import GOOD, history, push, roll_back
 from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for, write
 from tests.support.machines import Fleet
-from tests.support.members import Members
 from tests.support.processes import Done, call, until
 from tests.virtual.world import World
 
@@ -101,7 +100,7 @@ def test_a_rollback_keeps_the_staged_version(tmp_path: Path) -> None:
 
 @pytest.mark.guard("false success")
 def test_a_rollback_to_a_version_that_no_machine_has_changes_nothing(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one = fleet.member("one", *SIDE_BY_SIDE, "--keep", "2", follow="app:*")
         fleet.env["STREW_AT"] = one.at
         assert [push(fleet, text, text) for text in "123"] == [0, 0, 0]

@@ -5,20 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 RELEASES = ("--layout", "releases")
 
 
-def push(fleet: Members, at: Process, tag: int, *flags: str) -> Done:
+def push(fleet: Fleet, at: Machine, tag: int, *flags: str) -> Done:
     path = make_file(fleet.folder / "input/app.bin", 100, seed=tag)
     return fleet.call("push", str(path), f"app:{tag}", "--at", at.at, *flags)
 
 
-def stop(node: Process, first: Process) -> None:
+def stop(node: Machine, first: Machine) -> None:
     node.running.stop()
     until(lambda: first.api.json("nodes?away=1"), "the node to be away")
 
@@ -26,7 +27,7 @@ def stop(node: Process, first: Process) -> None:
 @pytest.mark.guard("false success")
 @pytest.mark.parametrize("has_tracker", [True, False])
 def test_staging_refuses_while_a_flat_machine_is_away(tmp_path: Path, has_tracker: bool) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.tracker("first") if has_tracker else fleet.member("first")
         fleet.member("good", *RELEASES, by=[first.at], follow="app:*")
         flat = fleet.member("flat", by=[first.at], follow="app:*")
@@ -49,7 +50,7 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
     tmp_path: Path, layout: str | None, code: int, stops_first: str
 ) -> None:
     """A node that stops after its tracker is not away yet: the tracker still expects it back."""
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         node = fleet.member("node", "--layout", layout or "flat", by=[serve.at], follow="app:*")
         until(lambda: node.port in serve.nodes(), "the node to join")
@@ -73,7 +74,7 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
 def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path) -> None:
     """One build has two names, and the hook of one of them fails."""
     flags = (*RELEASES, "--run", 'test "$STREW_NAME" = prod')
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         followed = {"test": "test:*", "prod": "prod:*", "both": "*"}
         nodes = {
@@ -104,11 +105,11 @@ def test_commands_count_only_the_machines_and_hooks_of_their_name(tmp_path: Path
 def test_a_flat_machine_that_joins_during_a_rollout_gets_what_is_active_for_it(
     tmp_path: Path, has_tracker: bool
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.tracker("first") if has_tracker else fleet.member("first")
         fleet.env["STREW_AT"] = first.at
 
-        def join(name: str, *flags: str) -> Process:
+        def join(name: str, *flags: str) -> Machine:
             hook = f'echo "$STREW_TAG" >> {name}.log'
             return fleet.member(name, *flags, "--run", hook, by=[first.at], follow="app:*")
 

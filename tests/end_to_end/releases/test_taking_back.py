@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -16,12 +17,12 @@ WITHIN_S = 90.0
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
-    with Members(tmp_path) as fleet:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, empty=True) as fleet:
         yield fleet
 
 
-def gone(fleet: Members, reference: str) -> None:
+def gone(fleet: Fleet, reference: str) -> None:
     """Wait until no process knows the name any more."""
 
     def forgotten() -> bool:
@@ -30,7 +31,7 @@ def gone(fleet: Members, reference: str) -> None:
     until(forgotten, f"all to forget {reference}", WITHIN_S)
 
 
-def agreed(fleet: Members, reference: str, artifact: str) -> None:
+def agreed(fleet: Fleet, reference: str, artifact: str) -> None:
     """Wait until all processes say that it names this."""
 
     def all_say() -> bool:
@@ -39,7 +40,7 @@ def agreed(fleet: Members, reference: str, artifact: str) -> None:
     until(all_say, f"all to know {reference}", WITHIN_S)
 
 
-def live_anew(fleet: Members, *processes: Process) -> None:
+def live_anew(fleet: Fleet, *processes: Machine) -> None:
     """End these and start them again, the first one first."""
     for process in processes:
         process.running.stop()
@@ -50,7 +51,7 @@ def live_anew(fleet: Members, *processes: Process) -> None:
 
 @pytest.mark.parametrize("receiver", ["serve", "one"])
 def test_a_name_is_withdrawn_for_members_that_are_away_too(
-    fleet: Members, tmp_path: Path, receiver: str
+    fleet: Fleet, tmp_path: Path, receiver: str
 ) -> None:
     """Also where the tracker gave it and a node is told; and over a restart of all."""
     serve = fleet.tracker("serve")
@@ -84,7 +85,7 @@ def test_a_name_is_withdrawn_for_members_that_are_away_too(
 
 
 @pytest.mark.guard("No replay")
-def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Members, tmp_path: Path) -> None:
+def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Fleet, tmp_path: Path) -> None:
     """Its own state still has the name, and a new node asks it first of all."""
     serve = fleet.tracker("serve")
     one = fleet.member("one", by=[serve.at], follow="app:*")
@@ -101,7 +102,7 @@ def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Members, tmp_
 
 
 @pytest.mark.story
-def test_a_name_is_withdrawn_without_a_tracker(fleet: Members, tmp_path: Path) -> None:
+def test_a_name_is_withdrawn_without_a_tracker(fleet: Fleet, tmp_path: Path) -> None:
     one = fleet.member("one", follow="*")
     two, three = (fleet.member(name, by=[one.at], follow="*") for name in ("two", "three"))
     fleet.all_know()
@@ -119,7 +120,7 @@ def test_a_name_is_withdrawn_without_a_tracker(fleet: Members, tmp_path: Path) -
 
 
 @pytest.mark.real
-def test_names_are_withdrawn_by_the_key_that_signed_them(fleet: Members, tmp_path: Path) -> None:
+def test_names_are_withdrawn_by_the_key_that_signed_them(fleet: Fleet, tmp_path: Path) -> None:
     """Nodes that trust only a key that lies elsewhere heed nobody else."""
     key = fleet.call("key", "new", "release.key").final["key"]
     serve = fleet.tracker("serve", "--trust", key)

@@ -14,9 +14,9 @@ import pytest
 from strew.api.client.connection import Connection
 from strew.client.machine.key_lookup import KEY_FILE
 from tests.end_to_end.trackers.test_several_trackers import WITHIN_S, start
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.virtual
 
@@ -55,7 +55,7 @@ REMOVALS = {
 
 
 @contextmanager
-def dies(moment: Moment, tracker: Process) -> Iterator[None]:
+def dies(moment: Moment, tracker: Machine) -> Iterator[None]:
     """Kill a tracker at that moment of a command in this process."""
     exchange: Callable[..., Any] = Connection._exchange
 
@@ -89,7 +89,7 @@ def dies(moment: Moment, tracker: Process) -> Iterator[None]:
 def test_a_push_survives_its_tracker(
     kind: str, moments: list[str], request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, kind, request)
         nodes = [
             fleet.member(name, by=by, follow="app:*")
@@ -118,7 +118,7 @@ def test_a_push_survives_its_tracker(
 def test_a_push_waits_for_its_activation_at_the_next_tracker(
     moment: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, "gossip", request)
         node = fleet.member("node", "--layout", "releases", by=[one.at, two.at], follow="app:*")
         until(lambda: node.port in two.nodes(), "the other tracker to know the node", WITHIN_S)
@@ -135,7 +135,7 @@ def test_a_push_waits_for_its_activation_at_the_next_tracker(
 def test_a_removal_survives_its_tracker(
     moment: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, "gossip", request)
         artifact = fleet.publish(make_file(tmp_path / "1/app", 1000), "app:1", one)
         until(lambda: two.api.transfer(artifact).get("stage") == "done", "a copy", WITHIN_S)
@@ -147,7 +147,7 @@ def test_a_removal_survives_its_tracker(
         until(lambda: not (one.names("app:1") or two.names("app:1")), "the name to go", WITHIN_S)
 
 
-def have_one_record(reference: str, *trackers: Process) -> bool:
+def have_one_record(reference: str, *trackers: Machine) -> bool:
     """Whether all know the same version of a name, and only that."""
     versions = [
         [
@@ -160,7 +160,7 @@ def have_one_record(reference: str, *trackers: Process) -> bool:
     return len(versions[0]) == 1 and all(known == versions[0] for known in versions)
 
 
-def has_heard(tracker: Process, node: Process, complete: int) -> bool:
+def has_heard(tracker: Machine, node: Machine, complete: int) -> bool:
     """Whether a tracker knows by an announce that a node has so many artifacts. Trackers write
     announces to their database with a delay, and one that is killed loses the last of them."""
     return any(
@@ -172,7 +172,7 @@ def has_heard(tracker: Process, node: Process, complete: int) -> bool:
 @pytest.mark.slow
 @pytest.mark.real
 def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env["STREW_STATE"] = database_url
         one, two = fleet.tracker("one"), fleet.tracker("two")
         node = fleet.member("node", "--layout", "releases", by=[one.at, two.at], follow="app:*")
@@ -209,7 +209,7 @@ def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: P
 
 @pytest.mark.slow
 def test_a_version_is_activated_on_nodes_of_a_tracker_that_died(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one = fleet.tracker("one")
         two = fleet.tracker("two", "--join", one.at)
         node = fleet.member("node", "--layout", "releases", by=[one.at], follow="app:*")
@@ -225,7 +225,7 @@ def test_a_version_is_activated_on_nodes_of_a_tracker_that_died(tmp_path: Path) 
 
 
 def test_all_trackers_are_named_if_none_answers(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         failed = fleet.call("ls", "--at", "127.0.0.1:1", "--at", "127.0.0.1:2")
         assert (failed.code, failed.final["code"]) == (5, "unavailable")
         assert "127.0.0.1:1, 127.0.0.1:2" in failed.final["message"]
@@ -233,7 +233,7 @@ def test_all_trackers_are_named_if_none_answers(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_key_of_one_tracker_is_enough_for_all(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = fleet.tracker("one"), fleet.tracker("two")
         one.kill()
         (one.data / KEY_FILE).write_text(fleet.env.pop("STREW_FLEET_KEY"))

@@ -15,9 +15,10 @@ from yarl import URL
 
 from strew_experiments.demo.measure import cpu_s
 from tests.end_to_end.trackers.played_nodes import PlayedNodes
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import PATIENCE_S, until
 from tests.support.promises import Measured
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -58,7 +59,7 @@ def many_descriptors() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def cost_of(fleet: Members, played: PlayedNodes, *words: str) -> tuple[dict[str, Any], Cost]:
+def cost_of(fleet: Fleet, played: PlayedNodes, *words: str) -> tuple[dict[str, Any], Cost]:
     """Run a command that must succeed. Return its result and its cost."""
     trackers = fleet.machines.values()
     pids = [tracker.running.process.pid for tracker in trackers]
@@ -87,7 +88,7 @@ def costs_with(nodes: int, folder: Path) -> dict[str, Cost]:
     """Release a version at each tracker, and ask for the status there."""
     folder.mkdir()
     costs: dict[str, Cost] = {}
-    with Members(folder) as fleet:
+    with Fleet(folder, empty=True) as fleet:
         one = fleet.tracker("one")
         made = fleet.result(
             "token", "new", "--role=join", "--tracker", f"--data={one.data}", f"--at={one.at}"
@@ -99,7 +100,7 @@ def costs_with(nodes: int, folder: Path) -> dict[str, Cost]:
             two.done(pushed["artifact"], within_s=PATIENCE_S)
         played = PlayedNodes(fleet.key, [one.port, two.port])
 
-        def run(tracker: Process, *words: str) -> dict[str, Any]:
+        def run(tracker: Machine, *words: str) -> dict[str, Any]:
             result, cost = cost_of(fleet, played, *words, f"--at={tracker.at}")
             costs[f"{' '.join(words[:2])} at {tracker.name}"] = cost
             print(f"{nodes} nodes:", *words, cost)

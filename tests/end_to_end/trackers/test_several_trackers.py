@@ -17,11 +17,11 @@ from strew.security.certificates.holders import Holder
 from strew.security.certificates.holding import HeldCertificate
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import SharedHolders
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.postgres import PASSWORD, server
 from tests.support.processes import until
 from tests.support.promises import Measured
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -32,7 +32,7 @@ MOVES_WITHIN_S = 10.0
 KINDS = (pytest.param("database", marks=pytest.mark.real), "gossip")
 
 
-def start(fleet: Members, kind: str, request: pytest.FixtureRequest) -> tuple[Process, Process]:
+def start(fleet: Fleet, kind: str, request: pytest.FixtureRequest) -> tuple[Machine, Machine]:
     """Two trackers that know each other."""
     if kind == "gossip":
         one = fleet.tracker("one")
@@ -46,7 +46,7 @@ def start(fleet: Members, kind: str, request: pytest.FixtureRequest) -> tuple[Pr
 def test_a_file_outlives_the_tracker_it_was_pushed_to(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, kind, request)
         file = make_file(tmp_path / "1/app", 300_000)
         artifact = fleet.publish(file, "app:1", one)
@@ -67,7 +67,7 @@ def test_a_file_outlives_the_tracker_it_was_pushed_to(
 def test_no_name_is_lost_or_given_twice_when_a_tracker_dies(
     database_url: str, tmp_path: Path, measured: Measured
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env["STREW_STATE"] = database_url
         one, two = fleet.tracker("one"), fleet.tracker("two")
         nodes = [
@@ -96,7 +96,7 @@ def test_no_name_is_lost_or_given_twice_when_a_tracker_dies(
 
 
 async def publish_all(
-    fleet: Members, artifact: ArtifactId, names: list[Name], one: Process, two: Process
+    fleet: Fleet, artifact: ArtifactId, names: list[Name], one: Machine, two: Machine
 ) -> float:
     """Give names to a stored artifact, all at once, at one tracker that is killed meanwhile; who
     gets no answer asks the other one. Returns when it was killed."""
@@ -127,7 +127,7 @@ async def publish_all(
 def test_push_waits_for_the_nodes_of_trackers_without_a_database(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, "gossip", request)
         far = fleet.member("far", by=[one.at], follow="app:*")
         near = fleet.member("near", by=[two.at], follow="app:*")
@@ -144,7 +144,7 @@ def test_push_waits_for_the_nodes_of_trackers_without_a_database(
 def test_a_tracker_moves_to_a_database_and_others_need_no_key(
     database_url: str, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         del fleet.env["STREW_FLEET_KEY"]
         one = fleet.tracker("one")
         fleet.key = FleetKey.parse((one.data / "fleet.key").read_text())
@@ -176,7 +176,7 @@ def test_a_tracker_moves_to_a_database_and_others_need_no_key(
 @pytest.mark.system
 @pytest.mark.real
 def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
-    with server() as database, Members(tmp_path) as fleet:
+    with server() as database, Fleet(tmp_path, empty=True) as fleet:
         fleet.env["STREW_STATE"] = database.url()
         serve = fleet.tracker("one")
         node = fleet.member("node", by=[serve.at], follow="app:*")
@@ -197,7 +197,7 @@ def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
 def test_nodes_that_would_refuse_the_second_tracker_are_reported(
     shares_key: bool, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one = fleet.tracker("one")
         signing = ("--sign-with", str(one.data / "publisher.key")) if shares_key else ()
         two = fleet.tracker("two", "--join", one.at, *signing)
@@ -233,7 +233,7 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
 @pytest.mark.system
 @pytest.mark.real
 def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env["STREW_STATE"] = database_url
         one, two = fleet.tracker("one"), fleet.tracker("two")
         node = fleet.member("node", by=[two.at], follow="app:*")

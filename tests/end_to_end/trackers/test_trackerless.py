@@ -19,9 +19,9 @@ from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.encryption.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
-from tests.support.trees import same_bytes
+from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -39,10 +39,10 @@ ALL = (*FOLLOWERS, "three")
 
 
 @pytest.fixture
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     """Three nodes that follow everything and one, `three`, that follows nothing; `one` was first,
     and `four` never heard of it from its user."""
-    with Members(tmp_path_factory.mktemp("trackerless")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("trackerless"), empty=True) as fleet:
         one = fleet.member("one", "--rate-up", RATE, follow="*")
         two = fleet.member("two", "--rate-up", RATE, by=[one.at], follow="*")
         fleet.member("three", "--rate-up", RATE, by=[one.at])
@@ -51,7 +51,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
         yield fleet
 
 
-def publish(fleet: Members, path: Path, reference: str, origin: str) -> ArtifactId:
+def publish(fleet: Fleet, path: Path, reference: str, origin: str) -> ArtifactId:
     """Push at a node, and wait until every follower has the file, every byte of it."""
     publisher = fleet.machines[origin]
     artifact = fleet.publish(path, reference, publisher)
@@ -63,7 +63,7 @@ def publish(fleet: Members, path: Path, reference: str, origin: str) -> Artifact
     return artifact
 
 
-def all_name(fleet: Members, reference: str, artifact: str) -> None:
+def all_name(fleet: Fleet, reference: str, artifact: str) -> None:
     """Wait until all nodes say that the reference names the artifact."""
     nodes = [fleet.machines[name] for name in ALL]
 
@@ -77,7 +77,7 @@ def all_name(fleet: Members, reference: str, artifact: str) -> None:
 
 
 @pytest.mark.story
-def test_a_push_at_any_node_reaches_all_that_follow(fleet: Members, tmp_path: Path) -> None:
+def test_a_push_at_any_node_reaches_all_that_follow(fleet: Fleet, tmp_path: Path) -> None:
     file = make_file(tmp_path / "pushed", SIZE_BYTES)
     three = fleet.machines["three"]
     pushed = fleet.call("push", str(file), "pushed:1", "--at", three.at, "--wait")
@@ -107,7 +107,7 @@ TIMED |= {"left_s"}
 TIMED |= {"transfers"}  # these are of what each node saw
 
 
-def test_every_node_gives_the_same_answers(fleet: Members, tmp_path: Path) -> None:
+def test_every_node_gives_the_same_answers(fleet: Fleet, tmp_path: Path) -> None:
     file = make_file(tmp_path / "asked", SIZE_BYTES, seed=2)
     artifact = publish(fleet, file, "asked:1", "two")
     commands = ("status", "status asked:1", f"status {artifact}", "ls", "show asked:1")
@@ -130,7 +130,7 @@ def test_every_node_gives_the_same_answers(fleet: Members, tmp_path: Path) -> No
     assert (shown["artifact"], shown["size_bytes"]) == (artifact, SIZE_BYTES)
 
 
-def test_get_at_any_node_finds_what_others_hold(fleet: Members, tmp_path: Path) -> None:
+def test_get_at_any_node_finds_what_others_hold(fleet: Fleet, tmp_path: Path) -> None:
     """The process that fetches is no member: the hash table tells it who provides."""
     file = make_file(tmp_path / "wanted", SIZE_BYTES, seed=3)
     artifact = publish(fleet, file, "wanted:1", "one")
@@ -151,7 +151,7 @@ def test_get_at_any_node_finds_what_others_hold(fleet: Members, tmp_path: Path) 
 
 @pytest.mark.story
 def test_a_second_version_replaces_the_first_and_is_all_a_late_node_gets(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     first = make_file(tmp_path / "1/version", SIZE_BYTES, seed=4)
     second = make_file(tmp_path / "2/version", SIZE_BYTES, seed=5)
@@ -169,7 +169,7 @@ def test_a_second_version_replaces_the_first_and_is_all_a_late_node_gets(
 
 
 def test_names_given_at_two_nodes_at_once_conflict_for_all_to_see(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     files = [make_file(tmp_path / f"{n}/contested", 100_000, seed=n) for n in (11, 12)]
     lost, won = (
@@ -178,7 +178,7 @@ def test_names_given_at_two_nodes_at_once_conflict_for_all_to_see(
     )
     all_name(fleet, "contested:1", won)
 
-    def shows_conflict(node: Process) -> bool:
+    def shows_conflict(node: Machine) -> bool:
         conflicts = node.node()["gossip"]["conflicts"]
         return ("contested:1", lost) in [
             (conflict["reference"], conflict["artifact"]) for conflict in conflicts
@@ -192,14 +192,12 @@ def test_names_given_at_two_nodes_at_once_conflict_for_all_to_see(
 
 
 @pytest.mark.story
-def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
-    fleet: Members, tmp_path: Path
-) -> None:
+def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(fleet: Fleet, tmp_path: Path) -> None:
     file = make_file(tmp_path / "last-words", 4_000_000, seed=6)
     publisher = fleet.member("publisher", "--rate-up", "3M", by=[fleet.machines["one"].at])
     fleet.all_know(*ALL, "publisher")
     artifact = fleet.publish(file, "last:words", publisher)
-    manifest = fleet.manifest_at(publisher, artifact)
+    manifest = fleet.manifest(artifact, publisher)
     frozen, first, *_ = followers = [fleet.machines[name] for name in FOLLOWERS]
     frozen.running.process.send_signal(
         signal.SIGSTOP
@@ -214,7 +212,7 @@ def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
         node.has(file, artifact, within_s=WITHIN_S)
 
 
-def test_a_node_that_is_killed_is_missed_and_found_again(fleet: Members) -> None:
+def test_a_node_that_is_killed_is_missed_and_found_again(fleet: Fleet) -> None:
     killed, others = fleet.machines["three"], [fleet.machines[name] for name in FOLLOWERS]
 
     def known(wanted: bool) -> float:
@@ -240,7 +238,7 @@ def test_a_node_that_is_killed_is_missed_and_found_again(fleet: Members) -> None
 class Stranger:
     """Anybody who can send to a node's UDP port. `key` makes it a process of that fleet."""
 
-    def __init__(self, node: Process, key: FleetKey) -> None:
+    def __init__(self, node: Machine, key: FleetKey) -> None:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.bind(("127.0.0.1", 0))
         self._socket.settimeout(HEARD_WITHIN_S)
@@ -273,7 +271,7 @@ class Stranger:
         return krpc.decode(message).transaction
 
 
-def dropped(node: Process) -> dict[str, int]:
+def dropped(node: Machine) -> dict[str, int]:
     """Datagrams that the node did not take, by reason."""
     found = {}
     for line in node.api.bytes("/metrics").decode().splitlines():
@@ -284,7 +282,7 @@ def dropped(node: Process) -> dict[str, int]:
 
 
 def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
-    fleet: Members, tmp_path: Path
+    fleet: Fleet, tmp_path: Path
 ) -> None:
     node = fleet.machines["one"]
     foreign = FleetKey(secrets.token_bytes(SECRET_BYTES))
@@ -337,7 +335,7 @@ def test_in_the_open_anybody_may_ask_who_has_an_artifact_and_get_asks_so_too(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "open").mkdir()
-    with Members(tmp_path / "open") as fleet:
+    with Fleet(tmp_path / "open", empty=True) as fleet:
         one = fleet.member("one", "--dht-open")
         two = fleet.member("two", "--dht-open", by=[one.at], follow="*")
         fleet.all_know("one", "two")
@@ -366,7 +364,7 @@ def test_in_the_open_anybody_may_ask_who_has_an_artifact_and_get_asks_so_too(
 )
 def test_a_push_of_what_the_node_has_installed_ends(tmp_path: Path, flags: tuple[str, ...]) -> None:
     file = make_file(tmp_path / "pushed/app.bin", 100_000)
-    with Members(tmp_path) as members:
+    with Fleet(tmp_path, empty=True) as members:
         serve = members.tracker("serve")
         node = members.member("node", *flags, by=[serve.at], follow="app:*")
         members.all_know()
@@ -381,7 +379,7 @@ def test_a_push_of_what_the_node_has_installed_ends(tmp_path: Path, flags: tuple
 def test_a_node_with_more_patterns_than_gossip_carries_counts_only_for_its_names(
     tmp_path: Path, ninth: str, followers: int
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.member("first", follow="app:*")
         tools = (f"--follow=tool{number}:*" for number in range(8))
         other = fleet.member("other", *tools, by=[first.at], follow=ninth)

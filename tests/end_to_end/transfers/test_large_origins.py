@@ -6,8 +6,9 @@ import pytest
 
 from strew.agent.artifacts.retention import retention
 from strew.node import discovery
-from tests.support.members import Members, make_file
+from tests.support.machines import Fleet
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -15,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 def test_a_resting_version_is_served_and_deleted(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(discovery, "SEEKING_MAX", 1)
     monkeypatch.setattr(retention, "RECENT_VERSIONS", 1)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         serve = fleet.tracker("serve")
         for name in ("old", "second", "third"):
             path = make_file(fleet.folder / f"input/{name}.bin", 100_000, seed=len(name))

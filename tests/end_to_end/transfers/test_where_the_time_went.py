@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.support.machines import Api, Fleet
-from tests.support.members import Members, make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -89,7 +89,7 @@ def test_a_machine_is_compared_with_its_own_limit_beside_one_without(tmp_path: P
 
 def test_without_a_tracker_a_node_asks_the_members(tmp_path: Path) -> None:
     file = make_file(tmp_path / "file", SIZE_BYTES)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.member("first", "--rate", RATE)
         for name in NAMES[:2]:
             fleet.member(name, "--rate", RATE, by=[first.at], follow="app:*")

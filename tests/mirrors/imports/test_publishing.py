@@ -21,14 +21,14 @@ from strew.mirrors.sources.reading.source import FIRST_RANGE_BYTES
 from tests.agent.gossiping_fleet import matching
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, publish
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, call, until
 
 
 class Origin:
     """A tracker, a node that follows all, and a stand-in for hub and web server."""
 
-    def __init__(self, fleet: Members, hub: Source) -> None:
+    def __init__(self, fleet: Fleet, hub: Source) -> None:
         self.fleet, self.hub = fleet, hub
         mirror = ("--hf-upstream", hub.url(""), "--mirror-upstream", "127.0.0.1", "--mirror", "hf")
         self.at = fleet.tracker("serve", *mirror)
@@ -49,7 +49,7 @@ class Origin:
 
 @pytest.fixture(scope="module")
 def origin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Origin]:
-    with Members(tmp_path_factory.mktemp("origin")) as fleet, Source({}) as hub:
+    with Fleet(tmp_path_factory.mktemp("origin"), empty=True) as fleet, Source({}) as hub:
         publish(hub, COMMIT, FILES)
         yield Origin(fleet, hub)
 
@@ -58,7 +58,7 @@ def origin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Origin]:
 def own_origin(tmp_path: Path) -> Iterator[Origin]:
     """For a test on the virtual clock."""
     (folder := tmp_path / "fleet").mkdir()
-    with Members(folder) as fleet, Source({}) as hub:
+    with Fleet(folder, empty=True) as fleet, Source({}) as hub:
         yield Origin(fleet, hub)
 
 
@@ -230,7 +230,7 @@ def hidden(folder: Path, name: str = "early.bin") -> list[Path]:
     return list(folder.glob(f".*-{name}-*.part"))
 
 
-def is_fetching_early(node: Process, name: str = "early.bin") -> bool:
+def is_fetching_early(node: Machine, name: str = "early.bin") -> bool:
     """Whether the first bytes of a file are there, under a hidden name."""
     with suppress(FileNotFoundError):
         return any(
@@ -295,7 +295,7 @@ def test_a_model_is_downloaded_while_it_is_read(own_origin: Origin, tmp_path: Pa
     publish(origin.hub, "7" * 40, files, "org/slow")
     sent_bytes = origin.hub.sent_bytes
 
-    def get(name: str, at: Process) -> Running:
+    def get(name: str, at: Machine) -> Running:
         words = ("get", "hf://org/slow", "--at", at.at, "--output", str(tmp_path / name))
         running = origin.fleet.start(*words, "--data", str(tmp_path / f"data-{name}"))
         until(lambda: any(is_partial(event) for event in list(running.events)), "a first chunk")

@@ -26,7 +26,7 @@ from tests.mirrors.registry import (
 )
 from tests.mirrors.runtime_clients import Containerd, Cri, Podman, Runtime, Skopeo
 from tests.security.certificates.issued import Issuer
-from tests.support.members import Process
+from tests.support.machines import Machine
 from tests.support.processes import until
 
 pytestmark = pytest.mark.system
@@ -55,7 +55,7 @@ def skopeo(tmp_path: Path) -> Skopeo:
     return Skopeo(tmp_path / "skopeo")
 
 
-def pull_at_once(nodes: list[Process], app: App, folder: Path) -> None:
+def pull_at_once(nodes: list[Machine], app: App, folder: Path) -> None:
     clients = [Skopeo(folder / node.name) for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as pool:
         list(pool.map(lambda client, node: pull(client, node, app), clients, nodes))

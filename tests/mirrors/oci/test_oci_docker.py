@@ -19,7 +19,7 @@ from tests.mirrors.pulls import App, Site, pull
 from tests.mirrors.registry import DOCKER, POD, Front, Registry, image
 from tests.mirrors.runtime_clients import Cri, Docker, Podman, PullFailed
 from tests.security.certificates.issued import Issuer
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.programs import SEARCHED, program
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -102,7 +102,7 @@ def main(folder: Path) -> None:
     with (
         Registry(folder / "registry") as registry,
         Front(registry, auth="Bearer", tls=tls, port=443) as front,
-        Members(folder / "fleet") as fleet,
+        Fleet(folder / "fleet", empty=True) as fleet,
     ):
         site = Site(registry, front, fleet, itertools.count(1))
         for name, mode in (("one", "skip"), ("two", "skip"), ("asking", "challenge")):

@@ -25,7 +25,7 @@ from tests.mirrors.runtime_clients import Containerd, Cri, PullFailed, Runtime, 
 from tests.mirrors.sources.test_resuming import recorded_bytes
 from tests.mirrors.test_url import CUT
 from tests.mirrors.web_server import Source
-from tests.support.members import Process
+from tests.support.machines import Machine
 from tests.support.processes import until
 
 pytestmark = pytest.mark.system
@@ -61,7 +61,7 @@ def large(site: Site) -> App:
     return site.app(image(site.layer(2 * HALF_BYTES)))
 
 
-def stored(node: Process, app: App) -> Path:
+def stored(node: Machine, app: App) -> Path:
     """The file of the first layer, once the node has it in place."""
 
     def find() -> Path | None:

@@ -22,7 +22,7 @@ from tests.mirrors.registry import (
     image,
 )
 from tests.mirrors.runtime_clients import Containerd, Cri, PullFailed, Runtime, Skopeo
-from tests.support.members import Process
+from tests.support.machines import Machine
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -57,7 +57,7 @@ def site(shared: Site) -> Site:
 
 
 @pytest.fixture
-def nodes(site: Site) -> dict[str, Process]:
+def nodes(site: Site) -> dict[str, Machine]:
     return site.fleet.machines
 
 
@@ -74,7 +74,7 @@ def held(site: Site) -> App:
     return app
 
 
-def outsiders(site: Site) -> Iterator[tuple[Process, Login | None]]:
+def outsiders(site: Site) -> Iterator[tuple[Machine, Login | None]]:
     """Callers without the right to the image of `held`, each with the node that it asks."""
     nodes = site.fleet.machines
     for login in (None, STRANGER, WRONG):
@@ -83,7 +83,7 @@ def outsiders(site: Site) -> Iterator[tuple[Process, Login | None]]:
 
 
 def test_with_skip_the_runtime_gets_a_private_image_itself(
-    site: Site, nodes: dict[str, Process], client: Runtime
+    site: Site, nodes: dict[str, Machine], client: Runtime
 ) -> None:
     app = site.app(only=[NODE, POD])
     pull(client, nodes["skip"], app, POD)
@@ -92,7 +92,7 @@ def test_with_skip_the_runtime_gets_a_private_image_itself(
 
 
 def test_with_own_programs_get_what_the_nodes_may_read(
-    site: Site, nodes: dict[str, Process], client: Runtime
+    site: Site, nodes: dict[str, Machine], client: Runtime
 ) -> None:
     app = site.app(only=[NODE])
     for name in ("own", "own-2"):
@@ -103,14 +103,14 @@ def test_with_own_programs_get_what_the_nodes_may_read(
 
 
 @pytest.mark.guard("security hole")
-def test_with_own_the_login_of_a_program_is_not_used(site: Site, nodes: dict[str, Process]) -> None:
+def test_with_own_the_login_of_a_program_is_not_used(site: Site, nodes: dict[str, Machine]) -> None:
     assert statuses(nodes["own"], site.app(only=[POD]), POD) == {404}
     assert users(site) == {NODE.user}
 
 
 @pytest.mark.parametrize("kind", [Cri, pytest.param(Containerd, marks=pytest.mark.slow)])
 def test_with_challenge_containerd_shows_the_pull_secret(
-    site: Site, nodes: dict[str, Process], tmp_path: Path, kind: type[Containerd]
+    site: Site, nodes: dict[str, Machine], tmp_path: Path, kind: type[Containerd]
 ) -> None:
     app = site.app(only=[POD])
     with kind(tmp_path) as containerd:
@@ -126,7 +126,7 @@ def test_with_challenge_containerd_shows_the_pull_secret(
 
 
 def test_with_challenge_every_client_gets_what_it_may_read(
-    site: Site, nodes: dict[str, Process], client: Runtime
+    site: Site, nodes: dict[str, Machine], client: Runtime
 ) -> None:
     """podman and skopeo show a mirror no login, and go to the registry for private images."""
     public = site.app()
@@ -139,7 +139,7 @@ def test_with_challenge_every_client_gets_what_it_may_read(
 
 
 def test_with_challenge_skopeo_shows_a_login_to_a_node_that_is_named(
-    site: Site, nodes: dict[str, Process], tmp_path: Path
+    site: Site, nodes: dict[str, Machine], tmp_path: Path
 ) -> None:
     app = site.app(only=[POD])
     name = f"{nodes['challenge'].at}/{as_path(app.registry)}/{app.repository}:1"
@@ -148,7 +148,7 @@ def test_with_challenge_skopeo_shows_a_login_to_a_node_that_is_named(
 
 @pytest.mark.guard("security hole")
 def test_with_challenge_the_login_of_the_node_is_not_used(
-    site: Site, nodes: dict[str, Process]
+    site: Site, nodes: dict[str, Machine]
 ) -> None:
     app = site.app(only=[NODE])
     for login in (None, POD, Login(NODE.user, "guessed")):
@@ -214,7 +214,7 @@ def test_a_node_logs_in_to_a_registry_with_htpasswd(tmp_path: Path) -> None:
 
 
 @pytest.mark.guard("Secrets stay private")
-def test_no_secret_is_logged_shown_or_saved(site: Site, nodes: dict[str, Process]) -> None:
+def test_no_secret_is_logged_shown_or_saved(site: Site, nodes: dict[str, Machine]) -> None:
     """Neither after pulls that work, nor after those that fail."""
     held(site)
     site.front.is_redirecting = True

@@ -23,7 +23,7 @@ from tests.end_to_end.access.test_strict import Strict
 from tests.mirrors.pulls import request
 from tests.mirrors.registry import NODE, Front, Registry, docker_config, image, index, layer
 from tests.mirrors.runtime_clients import Skopeo
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -32,18 +32,18 @@ pytestmark = [pytest.mark.slow, pytest.mark.system]
 class Site:
     """A registry, and a fleet that may read from it."""
 
-    def __init__(self, fleet: Members, registry: Registry, front: Front) -> None:
+    def __init__(self, fleet: Fleet, registry: Registry, front: Front) -> None:
         self.fleet, self.registry, self.front = fleet, registry, front
         self.upstream = ("--mirror-upstream", front.url)
         self.at = ""
         """Where commands go and nodes join."""
 
-    def serve(self, *flags: str) -> Process:
+    def serve(self, *flags: str) -> Machine:
         tracker = self.fleet.tracker("serve", *self.upstream, *flags)
         self.at = tracker.at
         return tracker
 
-    def mirror(self, name: str, *flags: str, follow: str = "") -> Process:
+    def mirror(self, name: str, *flags: str, follow: str = "") -> Machine:
         by = [self.at] if self.at else []
         node = self.fleet.member(
             name, "--mirror", "oci", *self.upstream, *flags, by=by, follow=follow
@@ -71,7 +71,7 @@ class Site:
         names = (name["reference"] for name in self.call("ls")["names"])
         return [name for name in names if part in name]
 
-    def pull(self, node: Process, name: str) -> set[str]:
+    def pull(self, node: Machine, name: str) -> set[str]:
         with Skopeo(self.fleet.folder / "skopeo") as skopeo:
             skopeo.use(self.front.at, node.at)
             return skopeo.pull(f"{self.front.at}/{name}")
@@ -81,7 +81,7 @@ def open_site(folder: Path) -> Iterator[Site]:
     with (
         Registry(folder / "registry") as registry,
         Front(registry, auth="Bearer") as front,
-        Members(folder) as fleet,
+        Fleet(folder, empty=True) as fleet,
     ):
         yield Site(fleet, registry, front)
 
@@ -111,7 +111,7 @@ def site(running: Site) -> Site:
     return running
 
 
-def lacks(node: Process, artifact: str) -> bool:
+def lacks(node: Machine, artifact: str) -> bool:
     return artifact not in node.node()["swarms"]
 
 
@@ -417,5 +417,5 @@ def test_in_profile_strict_a_token_is_limited_to_its_repository(tmp_path: Path) 
             fleet.env |= limited
             pushed = fleet.result("push", f"oci://{front.at}/ours:1", "--wait", "--deadline", "60s")
             assert pushed["nodes_done"] == 2
-            assert fleet.call("push", f"oci://{front.at}/theirs:1", env=fleet.env).code == 6
+            assert fleet.call_as("push", f"oci://{front.at}/theirs:1", env=fleet.env).code == 6
     assert front.sent == app.sizes

@@ -27,7 +27,7 @@ from tests.mirrors.registry import Front, Registry, image, layer
 from tests.mirrors.runtime_clients import Cri
 from tests.mirrors.web_server import Source
 from tests.security.certificates.issued import Issuer
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.processes import PATIENCE_S, Done, call, run, until
 from tests.support.programs import SEARCHED, program
 
@@ -56,7 +56,7 @@ conf_dir = "/run/cni"
 class Host:
     """A machine whose /run, and whose OWN folders in /etc, are empty ones below `root`."""
 
-    def __init__(self, fleet: Members, stack: ExitStack, *namespaces: str) -> None:
+    def __init__(self, fleet: Fleet, stack: ExitStack, *namespaces: str) -> None:
         self.fleet, self._stack = fleet, stack
         self.root = fleet.folder / "root"
         for name in ("outer", "run", "var", *(f"etc/{name}" for name in OWN)):
@@ -133,15 +133,15 @@ class Host:
 def machine(folder: Path, *namespaces: str) -> Iterator[Host]:
     if os.geteuid() != 0:
         pytest.skip("only root can mount")
-    with Members(folder) as fleet, ExitStack() as stack:
+    with Fleet(folder, empty=True) as fleet, ExitStack() as stack:
         host = Host(fleet, stack, *namespaces)
         (host.root / "etc/containerd/config.toml").write_text(CONTAINERD)
         yield host
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Members]:
-    with Members(tmp_path) as members:
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, empty=True) as members:
         yield members
 
 
@@ -312,7 +312,7 @@ def test_docker_pulls_through_the_node_after_a_reload(tmp_path: Path) -> None:
 # --- without a runtime ---------------------------------------------------------------------------
 
 
-def findings(fleet: Members, monkeypatch: pytest.MonkeyPatch, **flags: str) -> str:
+def findings(fleet: Fleet, monkeypatch: pytest.MonkeyPatch, **flags: str) -> str:
     for name in ("XDG_DATA_HOME", "XDG_CONFIG_HOME"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HOME", fleet.env["HOME"])
@@ -324,7 +324,7 @@ def findings(fleet: Members, monkeypatch: pytest.MonkeyPatch, **flags: str) -> s
 @pytest.mark.slow
 @pytest.mark.system
 def test_doctor_says_which_half_is_missing(
-    fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     on = ("--mirror", "oci", "--mirror-upstream", front.url)
     node = fleet.member("one")
@@ -362,7 +362,7 @@ def test_doctor_says_which_half_is_missing(
 @pytest.mark.slow
 @pytest.mark.system
 def test_a_mirror_that_shares_nothing_says_so(
-    fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
+    fleet: Fleet, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tracker = fleet.tracker("tracker")
     on = ("--mirror", "oci", "--mirror-upstream", front.url)
@@ -389,7 +389,7 @@ def test_a_mirror_that_shares_nothing_says_so(
 
 @pytest.mark.slow
 @pytest.mark.system
-def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Members) -> None:
+def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Fleet) -> None:
     """It has only an address that is not on loopback, in a network of its own."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a network")
@@ -404,7 +404,7 @@ def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Members) -
     ("answer", "cause"), [(b"", "has not answered"), (b"HTTP/1.0 200 OK\r\n\r\n{}", "not a node")]
 )
 def test_another_program_at_the_port_is_not_made_the_mirror(
-    fleet: Members, monkeypatch: pytest.MonkeyPatch, answer: bytes, cause: str
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, answer: bytes, cause: str
 ) -> None:
     def reply() -> None:
         with server.accept()[0] as connection:
@@ -425,7 +425,7 @@ def test_another_program_at_the_port_is_not_made_the_mirror(
 
 @pytest.mark.slow
 @pytest.mark.system
-def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Front) -> None:
+def test_a_skipped_repository_is_left_to_its_registry(fleet: Fleet, front: Front) -> None:
     skipped = ("--oci-skip", f"{front.at}/app:0.2")
     node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *skipped)
     mirror = local_node.LocalMirror(load(environ={}).settings, ("127.0.0.1", node.port))
@@ -449,7 +449,7 @@ def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Fro
     ids=lambda change: str(change)[:60],
 )
 def test_a_report_that_no_node_sends_changes_no_file(
-    fleet: Members, change: dict[str, object]
+    fleet: Fleet, change: dict[str, object]
 ) -> None:
     report = {"registries": {}, "check_digest": "sha256:" + "0" * 64} | change
     root = fleet.folder / "root"

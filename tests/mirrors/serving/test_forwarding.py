@@ -13,7 +13,7 @@ from tests.mirrors.pulls import request
 from tests.mirrors.sources.test_caching import run_client
 from tests.mirrors.test_url import WITHIN_S, content, saved_by
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 
 WHOAMI = "/api/whoami-v2"
 TOKEN = {"Authorization": "Bearer hf_caller"}
@@ -28,15 +28,15 @@ def hub() -> Iterator[Source]:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[Process]:
-    with Members(tmp_path_factory.mktemp("forwarding")) as fleet:
+def node(tmp_path_factory: pytest.TempPathFactory, hub: Source) -> Iterator[Machine]:
+    with Fleet(tmp_path_factory.mktemp("forwarding"), empty=True) as fleet:
         fleet.env["HF_TOKEN"] = "hf_machine"
         yield fleet.member("node", "--mirror", "hf", "--hf-upstream", hub.url(""))
 
 
 @pytest.mark.slow
 @pytest.mark.system
-def test_the_real_client_logs_in(node: Process, tmp_path: Path) -> None:
+def test_the_real_client_logs_in(node: Machine, tmp_path: Path) -> None:
     env = {"HF_ENDPOINT": f"http://{node.at}/hf", "HF_HUB_DISABLE_UPDATE_CHECK": "1"}
     env["HF_HUB_DISABLE_TELEMETRY"] = "1"
     run_client("hf", tmp_path, "auth", "login", "--token", "hf_caller", **env)
@@ -44,7 +44,7 @@ def test_the_real_client_logs_in(node: Process, tmp_path: Path) -> None:
     assert "hf_caller" not in node.running.errors + saved_by(node)
 
 
-def test_no_token_and_no_answer_is_lent(node: Process, hub: Source) -> None:
+def test_no_token_and_no_answer_is_lent(node: Machine, hub: Source) -> None:
     assert request(node, f"/hf{WHOAMI}", **TOKEN).status == 200
     for headers in ({}, {"Authorization": "Bearer hf_wrong"}):
         answer = request(node, f"/hf{WHOAMI}", **headers)
@@ -54,7 +54,7 @@ def test_no_token_and_no_answer_is_lent(node: Process, hub: Source) -> None:
 
 @pytest.mark.parametrize("below", ["?search=a%20b", "/org/a/commits/main", "/old/auth-check"])
 def test_links_lead_through_the_mirror_and_cookies_do_not_pass(
-    node: Process, hub: Source, below: str
+    node: Machine, hub: Source, below: str
 ) -> None:
     path = f"/api/models{below}"
     hub.files[path] = b"OK"
@@ -66,7 +66,7 @@ def test_links_lead_through_the_mirror_and_cookies_do_not_pass(
     assert "Set-Cookie" not in answer.headers and "Cookie" not in hub.requests[-1][2]
 
 
-def test_redirects_are_left_to_the_caller(node: Process, hub: Source) -> None:
+def test_redirects_are_left_to_the_caller(node: Machine, hub: Source) -> None:
     with Source({}) as other:
         for target, seen in (("/new", f"http://{node.at}/hf/new"), (other.url("/a"),) * 2):
             hub.redirects["/old"] = target
@@ -75,7 +75,7 @@ def test_redirects_are_left_to_the_caller(node: Process, hub: Source) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])
-def test_bodies_are_passed_on(node: Process, hub: Source, method: str) -> None:
+def test_bodies_are_passed_on(node: Machine, hub: Source, method: str) -> None:
     path, body = "/api/models/org/model/commit/main", content(1)
     hub.files[path] = hub.received[path] = b"done"
     sent = urllib.request.Request(f"http://{node.at}/hf{path}", body, TOKEN, method=method)
@@ -84,7 +84,7 @@ def test_bodies_are_passed_on(node: Process, hub: Source, method: str) -> None:
     assert (hub.requests[-1][0], hub.received[path]) == (method, body)
 
 
-def test_web_pages_and_paths_above_the_hub_are_refused(node: Process, hub: Source) -> None:
+def test_web_pages_and_paths_above_the_hub_are_refused(node: Machine, hub: Source) -> None:
     count = len(hub.requests)
     assert request(node, "/hf/api/repos/create", "POST", Origin=hub.url("")).status == 403
     for path in ("../a", "%2e%2e/a", "a/..%2F..%2Fb"):

@@ -21,7 +21,7 @@ import pytest
 
 from tests.docs.pages import PAGES
 from tests.mirrors.imports.test_publishing import content_of
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.ports import own_port
 from tests.support.processes import call, environment, until
 from tests.support.programs import azurite, program
@@ -141,7 +141,7 @@ def az() -> Iterator[tuple[Any, dict[str, str]]]:
 @pytest.mark.slow
 @pytest.mark.system
 def test_a_prefix_becomes_a_folder(endpoint: str, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         keys = {
             "Version": 1,
             "AccessKeyId": KEYS["access_key_id"],
@@ -185,7 +185,7 @@ def test_the_command_of_the_timer_follows_a_bucket(
         store.put(f"llama/{path}", content)
     [command] = re.findall(r"ExecStart=\S+ (.*)", PAGES["docs/buckets.md"])
     push = [*command.replace("gs://models", f"{scheme}://data").split(), "--wait"]
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env |= variables
         at = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at
         node = fleet.member("node", "--run", f"echo >> {tmp_path}/runs", by=[at], follow="llama:*")

@@ -36,7 +36,7 @@ from tests.mirrors.pulls import Answer, request
 from tests.mirrors.test_url import CUT, MIRROR, WITHIN_S, content, read_by_all, saved_by, through
 from tests.mirrors.test_url import own_nodes as own_nodes
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.programs import program
 
@@ -46,8 +46,8 @@ JSON = {"Content-Type": "application/vnd.pypi.simple.v1+json"}
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Process]]:
-    with Members(tmp_path_factory.mktemp("caching")) as fleet:
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Machine]]:
+    with Fleet(tmp_path_factory.mktemp("caching"), empty=True) as fleet:
         one = fleet.member("one", *MIRROR)
         two = fleet.member("two", *MIRROR, by=[one.at])
         fleet.all_know()
@@ -70,7 +70,7 @@ def source(used_ports: set[int]) -> Iterator[Source]:
 
 
 def ask(
-    node: Process, source: Source, method: str = "GET", path: str = "/file", **headers: str
+    node: Machine, source: Source, method: str = "GET", path: str = "/file", **headers: str
 ) -> Answer:
     named = {name.replace("_", "-"): text for name, text in headers.items()}
     return request(node, f"/url/{source.url(path)}", method, **{"Accept": "*/*"} | named)
@@ -83,7 +83,7 @@ def fail(source: Source) -> None:
 @pytest.mark.guard("false success")
 @pytest.mark.parametrize(("size_bytes", "changed"), [(5, 2), (400_000, 7), (400_000, 399_990)])
 def test_a_time_and_a_size_do_not_keep_an_old_copy(
-    nodes: list[Process], source: Source, size_bytes: int, changed: int
+    nodes: list[Machine], source: Source, size_bytes: int, changed: int
 ) -> None:
     source.etag = f'"3a4fc880-{size_bytes:x}"'
     source.headers = {"Last-Modified": "Mon, 01 Jan 2001 00:00:00 GMT"}
@@ -99,7 +99,7 @@ def test_a_time_and_a_size_do_not_keep_an_old_copy(
 
 
 @pytest.mark.parametrize("name", ["Accept", "Accept-Language", "User-Agent", "X-Platform"])
-def test_each_variant_is_read_once(nodes: list[Process], source: Source, name: str) -> None:
+def test_each_variant_is_read_once(nodes: list[Machine], source: Source, name: str) -> None:
     def select(asked: BaseHTTPRequestHandler) -> None:
         asked.path = {"a": "/a", "b": "/b"}.get(asked.headers.get(name, ""), "/file")
 
@@ -113,7 +113,7 @@ def test_each_variant_is_read_once(nodes: list[Process], source: Source, name: s
     assert [path for _, path, _ in source.requests if path != "/file"] == ["/a", "/b"]
 
 
-def test_secrets_reach_only_their_host(nodes: list[Process], source: Source) -> None:
+def test_secrets_reach_only_their_host(nodes: list[Machine], source: Source) -> None:
     with Source({"/stored": FILE}) as other:
         other.headers["Vary"], other.cuts = "Authorization, Cookie, X-Key", [1000, 1000]
         source.redirects["/file"] = other.url("/stored")
@@ -131,7 +131,7 @@ WITHHELD = {"Set-Cookie": "a=b", "Access-Control-Allow-Origin": "*", "X-Hop": "1
 
 
 def test_other_headers_reach_the_programs_of_all_nodes(
-    nodes: list[Process], source: Source
+    nodes: list[Machine], source: Source
 ) -> None:
     source.headers = PASSED | WITHHELD | {"Connection": "X-Hop", "X-Long": "a" * 5000}
     for node in nodes:
@@ -144,7 +144,7 @@ def test_other_headers_reach_the_programs_of_all_nodes(
     assert "X-Own-1" in part and "Content-MD5" not in part
 
 
-def test_a_header_that_quotes_the_query_is_left_out(nodes: list[Process], source: Source) -> None:
+def test_a_header_that_quotes_the_query_is_left_out(nodes: list[Machine], source: Source) -> None:
     path = "/file?X-Amz-Signature=secret"
     source.files[path], source.headers = FILE, {"X-Cache-Key": path, "X-Own": "1"}
     headers = ask(nodes[0], source, path=path).headers
@@ -172,7 +172,7 @@ def answer_with(source: Source, status: int, body: bytes) -> None:
 
 @pytest.mark.parametrize("status", [202, 203, 204, 300, 404, 499])
 def test_a_program_gets_the_status_and_the_body_of_the_source(
-    nodes: list[Process], source: Source, status: int
+    nodes: list[Machine], source: Source, status: int
 ) -> None:
     answer_with(source, status, body := b"" if status == 204 else b"try 2.1")
     for node in nodes:
@@ -182,14 +182,14 @@ def test_a_program_gets_the_status_and_the_body_of_the_source(
         assert "Set-Cookie" not in answer.headers
 
 
-def test_an_error_that_is_too_long_keeps_its_status(nodes: list[Process], source: Source) -> None:
+def test_an_error_that_is_too_long_keeps_its_status(nodes: list[Machine], source: Source) -> None:
     answer_with(source, 404, bytes(REPLY_BYTES_MAX + 1))
     answer = ask(nodes[0], source)
     assert (answer.status, json.loads(answer.body)["status"]) == (404, 404)
 
 
 def test_an_error_that_may_quote_a_query_stays_on_its_node(
-    nodes: list[Process], source: Source
+    nodes: list[Machine], source: Source
 ) -> None:
     answer_with(source, 403, b"key=secret is wrong")
     assert ask(nodes[0], source, path="/file?key=secret").body == b"key=secret is wrong"
@@ -213,7 +213,7 @@ async def test_the_coordinator_keeps_few_replies(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize("header", ["Cache-Control: no-store", "Cache-Control: private", "Vary: *"])
 def test_an_answer_for_one_program_is_not_shared(
-    nodes: list[Process], source: Source, header: str
+    nodes: list[Machine], source: Source, header: str
 ) -> None:
     source.headers = dict([header.split(": ")])
     assert read_by_all(nodes * 2, source.url("/file")) == [FILE] * 4
@@ -227,7 +227,7 @@ def test_an_answer_for_one_program_is_not_shared(
     assert source.url("/") not in saved_by(nodes[0]) + saved_by(nodes[1])
 
 
-def test_a_source_may_change_its_mind_about_sharing(nodes: list[Process], source: Source) -> None:
+def test_a_source_may_change_its_mind_about_sharing(nodes: list[Machine], source: Source) -> None:
     for control in ("max-age=0", "no-store", "public", "public"):
         source.headers["Cache-Control"], source.files["/file"] = control, control.encode()
         assert [ask(node, source).body.decode() for node in nodes] == [control] * 2
@@ -235,13 +235,13 @@ def test_a_source_may_change_its_mind_about_sharing(nodes: list[Process], source
     assert ask(nodes[1], source).body == b"public"
 
 
-def test_an_unshared_answer_is_verified(nodes: list[Process], source: Source) -> None:
+def test_an_unshared_answer_is_verified(nodes: list[Machine], source: Source) -> None:
     source.headers = {"Cache-Control": "no-store", "Repr-Digest": f"sha-256=:{'A' * 43}=:"}
     with pytest.raises(CUT):
         ask(nodes[0], source)
 
 
-def test_signed_urls_share_a_private_answer(nodes: list[Process], source: Source) -> None:
+def test_signed_urls_share_a_private_answer(nodes: list[Machine], source: Source) -> None:
     """Google Cloud Storage marks all files that way which need a signature."""
     source.headers["Cache-Control"] = "private, max-age=0"
     for node, path in zip(nodes, ("/f?X-Goog-Signature=1", "/f?X-Goog-Signature=2"), strict=True):
@@ -250,7 +250,7 @@ def test_signed_urls_share_a_private_answer(nodes: list[Process], source: Source
     assert source.sent_bytes < 2 * len(FILE)
 
 
-def test_a_program_can_avoid_the_cache_or_the_source(nodes: list[Process], source: Source) -> None:
+def test_a_program_can_avoid_the_cache_or_the_source(nodes: list[Machine], source: Source) -> None:
     assert ask(nodes[0], source, Cache_Control="no-store").body == FILE
     assert ask(nodes[0], source, Cache_Control="only-if-cached").status == 504
     assert ask(nodes[0], source).body == ask(nodes[0], source, Cache_Control="only-if-cached").body
@@ -258,7 +258,7 @@ def test_a_program_can_avoid_the_cache_or_the_source(nodes: list[Process], sourc
 
 
 def test_a_file_that_its_source_has_deleted_is_forgotten(
-    nodes: list[Process], source: Source
+    nodes: list[Machine], source: Source
 ) -> None:
     """Else an outage of the source would bring it back."""
     assert ask(nodes[0], source).body == FILE
@@ -314,7 +314,7 @@ def test_expires_counts_from_the_date(headers: dict[str, str], fresh_s: float) -
     ids=["source", "program"],
 )
 def test_an_expired_file_is_checked_even_while_it_is_being_stored(
-    nodes: list[Process], source: Source, answered: dict[str, str], asked: dict[str, str]
+    nodes: list[Machine], source: Source, answered: dict[str, str], asked: dict[str, str]
 ) -> None:
     source.headers = answered
     for number in range(5):
@@ -328,7 +328,7 @@ def test_an_expired_file_is_checked_even_while_it_is_being_stored(
 )
 @pytest.mark.virtual
 def test_a_source_can_forbid_stale_copies(
-    own_nodes: list[Process], source: Source, control: str, status: int
+    own_nodes: list[Machine], source: Source, control: str, status: int
 ) -> None:
     nodes = own_nodes[:2]
     source.headers = {"Cache-Control": control, "Expires": "0"}
@@ -342,7 +342,7 @@ def test_a_source_can_forbid_stale_copies(
     assert ask(nodes[0], source).body == FILE
 
 
-def test_the_headers_of_a_redirect_count_too(nodes: list[Process], source: Source) -> None:
+def test_the_headers_of_a_redirect_count_too(nodes: list[Machine], source: Source) -> None:
     source.files["/new"], source.headers["Cache-Control"] = b"new", "s-maxage=600"
     source.more["/latest"] = {"Cache-Control": "no-store", "Vary": "X-Platform"}
     for target in ("/file", "/new"):
@@ -356,7 +356,7 @@ def test_the_headers_of_a_redirect_count_too(nodes: list[Process], source: Sourc
 # --- HEAD -----------------------------------------------------------------------------------------
 
 
-def test_a_look_into_a_file_does_not_download_it(nodes: list[Process], source: Source) -> None:
+def test_a_look_into_a_file_does_not_download_it(nodes: list[Machine], source: Source) -> None:
     head = ask(nodes[0], source, "HEAD")
     assert head.headers["Content-Length"] == str(len(FILE))
     assert ask(nodes[0], source, Range="bytes=-100").body == FILE[-100:]
@@ -367,14 +367,14 @@ def test_a_look_into_a_file_does_not_download_it(nodes: list[Process], source: S
     assert len(source.requests) == 3
 
 
-def test_a_source_without_head_sends_one_byte(nodes: list[Process], source: Source) -> None:
+def test_a_source_without_head_sends_one_byte(nodes: list[Machine], source: Source) -> None:
     source.limited, source.limiting = 1, (405, {})
     assert ask(nodes[0], source, "HEAD").headers["Content-Length"] == str(len(FILE))
     assert [headers.get("Range") for *_, headers in source.requests] == [None, "bytes=0-0"]
     assert ask(nodes[0], source, "HEAD", "/missing").status == 404
 
 
-def test_a_get_is_never_older_than_the_head_before(nodes: list[Process], source: Source) -> None:
+def test_a_get_is_never_older_than_the_head_before(nodes: list[Machine], source: Source) -> None:
     assert ask(nodes[0], source).body == FILE
     source.files["/file"] = b"new"
     assert ask(nodes[1], source, "HEAD").headers["Content-Length"] == "3"
@@ -472,7 +472,7 @@ def run_client(name: str, home: Path, *words: str, **env: str) -> str:
     ids=["pip", "uv"],
 )
 def test_installers_get_their_files_from_the_fleet(
-    nodes: list[Process], source: Source, tmp_path: Path, command: tuple[str, ...]
+    nodes: list[Machine], source: Source, tmp_path: Path, command: tuple[str, ...]
 ) -> None:
     with Source({}) as storage:
         names = fill_index(source, storage)
@@ -489,7 +489,7 @@ def test_installers_get_their_files_from_the_fleet(
 
 @pytest.mark.system
 def test_uv_resolves_without_a_download(
-    nodes: list[Process], source: Source, tmp_path: Path
+    nodes: list[Machine], source: Source, tmp_path: Path
 ) -> None:
     fill_index(source, source)
     (tmp_path / "wanted.in").write_text("rootedhtml")

@@ -15,7 +15,7 @@ from strew.settings.hub import PUBLIC_HUB
 from tests.mirrors.sources.test_resuming import node_in
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, REPOSITORY, publish
 from tests.mirrors.web_server import Source
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.processes import Running, environment
 
 COMPANY = "https://hub.corp.test/api/models-remote"
@@ -115,7 +115,7 @@ def test_share_reads_from_the_endpoint_with_its_token(hub: Source, tmp_path: Pat
 def test_a_tracker_with_another_hub_sends_it_no_token_and_commands_say_so(
     hub: Source, tmp_path: Path
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env |= {"HF_ENDPOINT": "http://127.0.0.1:1", "HF_TOKEN": "own"}
         fleet.env["STREW_AT"] = fleet.tracker("serve", "--hf-upstream", hub.url("")).at
         for words in (("push", f"hf://{REPOSITORY}", "model:1"), ("get", f"hf://{REPOSITORY}")):
@@ -176,7 +176,7 @@ def test_the_library_renews_a_login_that_has_expired(hub: Source, tmp_path: Path
     hub.files["/oauth/token"] = json.dumps({"access_token": "new", "expires_in": 86400}).encode()
     hub.received["/oauth/token"] = b""
     hub.guarded = dict.fromkeys(("/api/", f"/{REPOSITORY}/"), ("new",))
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env |= {"HF_ENDPOINT": hub.url(""), "HF_TOKEN_PATH": str(tmp_path / "token")}
         at = fleet.tracker("serve").at
         done = fleet.call("push", f"hf://{REPOSITORY}", "model:1", "--at", at)

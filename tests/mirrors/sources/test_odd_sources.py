@@ -20,7 +20,7 @@ from strew.mirrors.sources.reading.retries import ONCE
 from tests.mirrors.pulls import request
 from tests.mirrors.registry import digest_of
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 
 CONTENT = bytes(range(256)) * 4000
 DIGEST = digest_of(b"{}")
@@ -28,8 +28,11 @@ ODD = {"control": "a\x1b[0m\x7f", "latin": "caf\xe9\x85", "long": "a" * 20_000}
 
 
 @pytest.fixture(scope="module")
-def mirrored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Source, Process]]:
-    with Source({"/v2/": b"{}"}) as source, Members(tmp_path_factory.mktemp("odd")) as fleet:
+def mirrored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Source, Machine]]:
+    with (
+        Source({"/v2/": b"{}"}) as source,
+        Fleet(tmp_path_factory.mktemp("odd"), empty=True) as fleet,
+    ):
         flags = ("--hf-upstream", source.url(""), "--mirror-upstream", source.url(""))
         yield source, fleet.member("node", "--mirror", "hf,url,oci", *flags, by=[])
 
@@ -44,7 +47,7 @@ async def served() -> AsyncIterator[tuple[Source, Location]]:
 
 @pytest.mark.parametrize("kind", ["control", "latin"])
 def test_odd_bytes_in_headers_are_passed_on_as_text(
-    mirrored: tuple[Source, Process], kind: str
+    mirrored: tuple[Source, Machine], kind: str
 ) -> None:
     (source, node), odd = mirrored, ODD[kind]
     names = (*DESCRIBING, *REFUSING, "OCI-Filters-Applied")
@@ -72,7 +75,7 @@ async def test_a_header_that_is_too_long_is_named(served: tuple[Source, Location
 
 
 def test_a_manifest_without_a_length_is_not_read_beyond_its_limit(
-    mirrored: tuple[Source, Process],
+    mirrored: tuple[Source, Machine],
 ) -> None:
     (source, node), size_bytes = mirrored, 2 * MANIFEST_BYTES_MAX
     source.headers, source.has_length = {"Docker-Content-Digest": DIGEST[:-1] + "0"}, False

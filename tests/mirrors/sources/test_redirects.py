@@ -23,7 +23,7 @@ from strew.mirrors.sources.reading.source import OneRequest
 from tests.mirrors.pulls import request
 from tests.mirrors.sources.test_source import LONG_AGO, joined
 from tests.mirrors.web_server import Source
-from tests.support.members import Members
+from tests.support.machines import Fleet
 
 ONE, TWO = (random.Random(seed).randbytes(600_000) for seed in (1, 2))
 ETAG = f'"{hashlib.sha256(ONE).hexdigest()[:32]}"'
@@ -55,7 +55,7 @@ async def upstream() -> AsyncIterator[Upstream]:
 @pytest.mark.slow
 @pytest.mark.guard("false success")
 def test_push_and_mirror_follow_a_redirect_that_has_moved(server: Source, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve", "--mirror", "url", "--mirror-upstream", "127.0.0.1")
         url, artifacts = server.url("/latest"), []
         for target in ("/v1", "/v2", "/v1"):

@@ -38,7 +38,7 @@ from tests.mirrors.imports.test_publishing import content_of
 from tests.mirrors.test_hub import publish
 from tests.mirrors.test_url import content, through
 from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
 SIZE_BYTES = 8_000_000
@@ -88,7 +88,7 @@ def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
     files = {f"{number}.bin": content(number, 2_000_000) for number in range(5)}
     publish(source, "1" * 40, files, "org/model")
     source.refusing = refusing(500, "/4.bin", 1_000_000)
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         at = fleet.tracker("serve", "--hf-upstream", source.url(""), "--mirror-upstream=127.0.0.1")
         words = ("push", "hf://org/model", "model:1", "--at", at.at)
         pushing = fleet.start(*words, "--deadline", "1h")
@@ -112,7 +112,7 @@ def test_a_push_says_why_it_waits_and_the_next_one_goes_on_after_a_kill(
 def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None:
     publish(source, "1" * 40, {"w.bin": DATA}, "org/model")
     source.refusing = refusing(500, "/w.bin")
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         at = fleet.tracker("serve", "--hf-upstream", source.url(""), "--mirror-upstream=127.0.0.1")
         words = ("get", "hf://org/model", "--at", at.at, "--output", str(tmp_path / "model"))
         getting = fleet.start(*words, "--data", str(tmp_path / "getter"))
@@ -128,7 +128,7 @@ def test_get_says_why_it_waits_for_a_hub(source: Source, tmp_path: Path) -> None
 def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
     source: Source, tmp_path: Path
 ) -> None:
-    def curl(node: Process, name: str) -> subprocess.Popen[bytes]:
+    def curl(node: Machine, name: str) -> subprocess.Popen[bytes]:
         url = through(node, source.url("/w.bin"))
         return subprocess.Popen(["curl", "-sf", "-C", "-", "-o", tmp_path / name, url])
 
@@ -136,7 +136,7 @@ def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
         return (tmp_path / name).exists() and (tmp_path / name).stat().st_size > 0.85 * SIZE_BYTES
 
     source.pauses = {CUT_BYTES: (goes_on := threading.Event())}
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         flags = ("--mirror", "url", "--mirror-upstream", "127.0.0.1")
         reader = fleet.member("one", *flags)
         other = fleet.member("two", *flags, by=[reader.at])

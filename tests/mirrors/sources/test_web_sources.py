@@ -29,7 +29,7 @@ from tests.mirrors.pulls import request
 from tests.mirrors.sources.test_source import LATER, LONG_AGO, NEW, OLD, joined
 from tests.mirrors.test_url import saved_by
 from tests.mirrors.web_server import Source
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.programs import program
 
 LOGIN = "Basic " + base64.b64encode(b"me:secret").decode()
@@ -110,7 +110,7 @@ async def test_a_file_that_changes_is_still_refused(
 @pytest.mark.guard("invariant 12")
 def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_path: Path) -> None:
     first, other = (OLD, {"ETag": '"1"'}), (OLD[:-1] + b"!", {"ETag": '"2"'})
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         at, artifacts = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at, set()
         for copies in ([first, *[other] * 99], [first]):
             balance(server, *copies)
@@ -123,7 +123,7 @@ def test_bytes_of_another_etag_are_not_kept_for_the_first(server: Source, tmp_pa
 @pytest.mark.slow
 def test_a_push_says_that_it_has_read_with_one_request(server: Source, tmp_path: Path) -> None:
     balance(server, (OLD, {"ETag": '"1"'}), (OLD, {"ETag": '"2"'}))
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         at = fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at
         done = fleet.call("push", server.url("/file"), "a:1", "--at", at)
     warnings = [event["message"] for event in done.events if event["type"] == "warning"]
@@ -358,7 +358,7 @@ async def test_a_text_without_markup_is_no_page(server: Source, urls: Urls, netr
 @pytest.mark.slow
 @pytest.mark.guard("false success")
 def test_a_login_form_does_not_replace_a_version(server: Source, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         at = ("--at", fleet.tracker("serve", "--mirror-upstream", "127.0.0.1").at)
         push = partial(fleet.call, "push", server.url("/file"), "app:latest", *at)
         assert push().code == 0
@@ -418,7 +418,7 @@ async def test_a_file_that_cannot_be_read_is_named(server: Source, urls: Urls, n
 @pytest.mark.guard("Secrets stay private")
 def test_only_a_push_has_the_login(server: Source, netrc: Path, tmp_path: Path) -> None:
     server.guarded, url = {"/": (LOGIN,)}, server.url("/file")
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         fleet.env["NETRC"] = str(netrc)
         tracker = fleet.tracker("serve", "--mirror", "url", "--mirror-upstream", "127.0.0.1")
         assert fleet.call("push", url, "a:1", "--at", tracker.at).code == 0

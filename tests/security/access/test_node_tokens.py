@@ -28,9 +28,9 @@ from strew.security.vault import ADMIN_FILE
 from tests.end_to_end.access.test_strict import Strict, shown
 from tests.end_to_end.trackers.test_several_trackers import KINDS, start
 from tests.security.certificates.issued import utc
-from tests.support.machines import Machine
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
 
 pytestmark = pytest.mark.virtual
 
@@ -40,13 +40,13 @@ SOON_S = 0.5
 T = TypeVar("T")
 
 
-def token_command(fleet: Members, at: Process, *words: str) -> str:
+def token_command(fleet: Fleet, at: Machine, *words: str) -> str:
     done = fleet.call("token", *words, "--at", at.at, "--token", str(at.data / ADMIN_FILE))
     assert done.code == 0, done.err
     return str(done.final.get("token"))
 
 
-def new_token(fleet: Members, at: Process, *flags: str) -> str:
+def new_token(fleet: Fleet, at: Machine, *flags: str) -> str:
     return token_command(fleet, at, "new", "--role", "read", "--scope", "app:*", *flags)
 
 
@@ -101,7 +101,7 @@ async def get(port: int, path: str, shown: str | RequestKey) -> tuple[int, bytes
 
 @pytest.mark.slow
 def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at], follow="app:*")
         file = make_file(tmp_path / "1/app", 300_000)
@@ -121,7 +121,7 @@ def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> 
 @pytest.mark.slow
 @pytest.mark.guard("A read token at a node only downloads")
 def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", "--layout", "releases", by=[tracker.at], follow="secret:*")
         file, other = make_file(tmp_path / "1/a", 1000), make_file(tmp_path / "1/b", 1000, seed=1)
@@ -148,7 +148,7 @@ def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) ->
 @pytest.mark.slow
 @pytest.mark.guard("A read token at a node only downloads")
 def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at])
         others = [
@@ -168,7 +168,7 @@ def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
 def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
     tmp_path: Path,
 ) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at])
         token = new_token(fleet, tracker)
@@ -191,7 +191,7 @@ def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
 
 @pytest.mark.guard("A read token at a node only downloads")
 def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
-    async def raw_list(fleet: Members, at: str) -> bytes:
+    async def raw_list(fleet: Fleet, at: str) -> bytes:
         key = RequestKey.from_fleet_key(fleet.key, Role.NODE)
         async with aiohttp.ClientSession(f"http://{at}") as session:
             async with session.get("/healthz") as answer:
@@ -201,7 +201,7 @@ def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
                 assert answer.status == 200
                 return await answer.read()
 
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         token = new_token(fleet, tracker)
         assert id_of(token).encode() not in asyncio.run(raw_list(fleet, tracker.at))
@@ -210,7 +210,7 @@ def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.guard("A read token at a node only downloads")
 def test_a_token_ends_at_nodes_and_at_one_that_was_away(tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node, away = (fleet.member(name, by=[tracker.at]) for name in ("node", "away"))
         token = new_token(fleet, tracker)
@@ -243,7 +243,7 @@ def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
         lines = tracker.api.bytes("/metrics").decode().splitlines()
         return sum(float(line.removeprefix(counter)) for line in lines if line.startswith(counter))
 
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at])
         time.sleep(100)
@@ -260,7 +260,7 @@ def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("kind", KINDS)
 def test_with_several_trackers(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
-    with Members(tmp_path) as fleet:
+    with Fleet(tmp_path, empty=True) as fleet:
         one, two = start(fleet, kind, request)
         node = fleet.member("node", by=[one.at, two.at])
         first, second = new_token(fleet, one), new_token(fleet, two)

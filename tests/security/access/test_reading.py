@@ -17,7 +17,7 @@ from strew.security.access.reading import RULES, Limit
 from strew.security.access.routes import ROUTES, Pass
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import ANSWER_WITHIN_S, Fleet
-from tests.support.members import make_file
+from tests.support.trees import make_file
 
 SECRET = "secret"
 """In the names, and in the names of files, that must not be told of."""
