@@ -17,12 +17,12 @@ from strew.protocol.pacing import Priority
 from strew.security.access.reading import Limit
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.packs.test_site_patches import version
-from tests.end_to_end.access.test_locking import Host, with_key
 from tests.mirrors.test_url import MIRROR, read
 from tests.mirrors.web_server import Source
 from tests.support import processes
 from tests.support.machines import Fleet
 from tests.support.trees import make_file
+from tests.support.virtual_hosts import Host, with_key
 from tests.virtual import sockets
 
 pytestmark = pytest.mark.virtual

@@ -101,8 +101,8 @@ def main(
     """Run the seeds that the arguments name, and return the exit code.
 
     `module` is what follows `python -m` in the command that repeats a failure. `minimums` says how
-    often the fixed seeds must judge each promise (`Fleet.judged`). `draw`, `run_class` and `story`
-    are sent to other processes, so they must be defined in a module.
+    often the fixed seeds must judge each promise (`JudgedFleet.judged`). `draw`, `run_class` and
+    `story` are sent to other processes, so they must be defined in a module.
     """
     restart_with_variables()
     given = _parse(module, parents)

@@ -25,7 +25,8 @@ from strew.protocol.messages import Action, Send
 from tests.fleets.command_line import restart_with_variables
 from tests.fleets.contents import Content
 from tests.fleets.running import Run, run_scenario
-from tests.fleets.scenarios import Scenario, Shape
+from tests.fleets.scenarios import Scenario
+from tests.support.virtual_fleet import Shape
 
 SETTLES_S = 15.0
 """The time from the start of the last node to the push, in which the nodes link."""

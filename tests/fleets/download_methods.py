@@ -18,7 +18,8 @@ from typing import Any
 import strew
 from tests.fleets.contents import Content
 from tests.fleets.running import Run, run_scenario
-from tests.fleets.scenarios import LAPTOP, Scenario, Shape, Step
+from tests.fleets.scenarios import Scenario, Step
+from tests.support.virtual_fleet import LAPTOP, Shape
 from tests.virtual.machines import Link, Site
 
 OFFICE, HOME, NEIGHBOUR, NODE = "office", "home", "neighbour", "node1"

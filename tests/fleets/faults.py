@@ -12,9 +12,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Command, Disturbance
+from tests.fleets.fleet import JudgedFleet
+from tests.fleets.records import Disturbance
 from tests.support.rot import hide_write
+from tests.support.virtual_fleet import Command, Member
 from tests.virtual.disks import used_bytes
 from tests.virtual.machines import Machine
 
@@ -25,12 +26,12 @@ PUBLISHES_WITHIN_S = 10.0
 
 
 class Faults:
-    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed) -> None:
         self._fleet, self._world, self._installed = fleet, fleet.world, installed
         self._rng = fleet.world.generator("faults")
 
     @contextlib.contextmanager
-    def disturbing(self, kind: str, *machines: str) -> Iterator[Host]:
+    def disturbing(self, kind: str, *machines: str) -> Iterator[Member]:
         fleet = self._fleet
         disturbance = Disturbance(kind, list(machines), fleet.now)
         fleet.records.disturbances.append(disturbance)
@@ -39,7 +40,7 @@ class Faults:
         fleet.log(f"{kind} of {', '.join(machines)} is over")
 
     @contextlib.contextmanager
-    def stopping(self, kind: str, machine: str) -> Iterator[Host]:
+    def stopping(self, kind: str, machine: str) -> Iterator[Member]:
         with self.disturbing(kind, machine) as host:
             host.stops += 1
             yield host
@@ -62,7 +63,7 @@ class Faults:
             self.stop(host)
             time.sleep(for_s)
 
-    def stop(self, host: Host) -> None:
+    def stop(self, host: Member) -> None:
         """Stop a service as systemd does."""
         service = host.service
         service.terminate()
@@ -92,7 +93,7 @@ class Faults:
         `stall_s` on average. This is no disturbance, so it excuses nothing."""
         end_s = self._fleet.now + for_s
 
-        def stall(host: Host) -> None:
+        def stall(host: Member) -> None:
             while self._fleet.now < end_s:
                 time.sleep(self._rng.uniform(0.1, 0.4))
                 (service := host.service).send_signal(signal.SIGSTOP)

@@ -8,7 +8,8 @@ from typing import Any
 from tests.fleets.contents import Content
 from tests.fleets.general import General
 from tests.fleets.running import run_scenario
-from tests.fleets.scenarios import Scenario, Shape, Step
+from tests.fleets.scenarios import Scenario, Step
+from tests.support.virtual_fleet import Shape
 
 _rng = random.Random(0)
 FILE = Content("file", {"": _rng.randbytes(700_000)})

@@ -8,9 +8,10 @@ import time
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.operations import Operations
-from tests.fleets.scenarios import LAPTOP, READ
+from tests.fleets.scenarios import READ
+from tests.support.virtual_fleet import LAPTOP
 from tests.virtual.network import Endpoint
 
 SLOW_BYTES_PER_S = 200_000
@@ -27,7 +28,7 @@ SETTLES_S = 10.0
 
 class Interruptions:
     def __init__(
-        self, fleet: Fleet, installed: Installed, operations: Operations, faults: Faults
+        self, fleet: JudgedFleet, installed: Installed, operations: Operations, faults: Faults
     ) -> None:
         self._fleet, self._installed = fleet, installed
         self._operations, self._faults = operations, faults

@@ -19,8 +19,9 @@ from typing import Any
 from strew.csi import mounts
 from strew.csi.driver import CsiDriver
 from strew.errors import StrewError
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.records import Pod
+from tests.support.virtual_fleet import Member
 from tests.virtual.processes import Process
 
 NAMESPACE = "shop"
@@ -37,7 +38,7 @@ Call = Callable[[CsiDriver], Coroutine[Any, Any, None]]
 class Mounts:
     """The mounts of all machines. They replace those of the kernel for the rest of this process."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet = fleet
         self._descriptors: dict[str, int] = {}
         mounts.is_mounted = self._descriptors.__contains__
@@ -69,7 +70,7 @@ class Mounts:
 class Kubelet:
     """Each pod has one volume, and a thread that keeps it mounted until the pod is deleted."""
 
-    def __init__(self, fleet: Fleet, host: Host, table: Mounts) -> None:
+    def __init__(self, fleet: JudgedFleet, host: Member, table: Mounts) -> None:
         self._fleet, self._host, self._mounts = fleet, host, table
         self._rng = fleet.world.generator("kubelet")
         self._folder = host.machine.folder / "kubelet"

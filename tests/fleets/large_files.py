@@ -8,7 +8,7 @@ from strew.client.push import head_start, notice, sources
 from strew.store import disk
 from strew.store.chunks.copy import LocalCopy
 from strew.store.reuse import borrowing
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 
 HASHING_S = 0.8
 """Computing takes no virtual time, so a head start would end before it began."""
@@ -16,7 +16,7 @@ HASHING_S = 0.8
 COPY_AFTER_S = 8.0
 
 
-def scale_thresholds(fleet: Fleet) -> None:
+def scale_thresholds(fleet: JudgedFleet) -> None:
     """Count files of `Shape.large_bytes` as large, for the rest of this process."""
     large_bytes, read_manifest, borrow = (
         fleet.shape.large_bytes,

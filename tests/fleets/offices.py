@@ -4,9 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Command
-from tests.fleets.scenarios import Shape
+from tests.support.virtual_fleet import Command, Member, Shape, VirtualFleet
 from tests.virtual.machines import Site
 from tests.virtual.network import KEEPALIVE, KEEPALIVE_IDLE, PACKET_BYTES, Endpoint
 from tests.virtual.world import World
@@ -15,7 +13,7 @@ TCP_HEADERS_BYTES, UDP_HEADERS_BYTES = 66, 42
 """With those of IPv4 and Ethernet."""
 
 
-class Offices(Fleet):
+class Offices(VirtualFleet):
     """The last nodes stand in the sites of `placed`, one for each entry. `strays` are the machines
     that have sent something to a private address of another site, with that address."""
 
@@ -49,7 +47,7 @@ class Offices(Fleet):
         assert pushed.code == 0, "\n".join(self.lines[-30:])
         return pushed
 
-    def has(self, host: Host, tag: str) -> bool:
+    def has(self, host: Member, tag: str) -> bool:
         return (host.into / "app").exists() and (host.into / "app").read_text() == tag
 
     def idle_bytes_per_s(self, site: Site, for_s: float) -> Counter[str]:

@@ -16,17 +16,18 @@ from strew.security.certificates.holding import HeldCertificate
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import existing
 from tests.fleets.contents import OF_USERS, Content, digest_of
-from tests.fleets.fleet import SOURCE_HOST, Fleet
-from tests.fleets.records import Command, Disturbance, HookRun
-from tests.fleets.scenarios import GUEST, LAPTOP
+from tests.fleets.fleet import JudgedFleet
+from tests.fleets.records import Disturbance, HookRun
+from tests.fleets.scenarios import GUEST
 from tests.fleets.source import Source
+from tests.support.virtual_fleet import LAPTOP, SOURCE_HOST, Command
 
 SHARES_S = 15.0
 WAITS_S = 30.0
 
 
 class Operations:
-    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed) -> None:
         self._fleet, self._installed = fleet, installed
         self._rng, self._numbers = fleet.world.generator("operations"), itertools.count(1)
         self.source = Source(fleet) if fleet.shape.has_mirrors else None

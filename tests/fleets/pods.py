@@ -6,7 +6,7 @@ import time
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.volumes import Volumes
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.kubelet import Kubelet, Mounts
 from tests.fleets.records import Disturbance, Pod
 
@@ -14,7 +14,7 @@ from tests.fleets.records import Disturbance, Pod
 class Pods:
     """A machine gets its kubelet and its driver with its first pod."""
 
-    def __init__(self, fleet: Fleet, installed: Installed, volumes: Volumes) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed, volumes: Volumes) -> None:
         self._fleet, self._installed, self._volumes = fleet, installed, volumes
         self._rng, self._mounts = fleet.world.generator("pods"), Mounts(fleet)
         self._kubelets: dict[str, Kubelet] = {}

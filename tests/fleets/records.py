@@ -3,9 +3,9 @@
 import math
 import threading
 from dataclasses import dataclass, field
-from typing import Any
 
-from tests.fleets.contents import Content, Files
+from tests.fleets.contents import Content
+from tests.support.virtual_fleet import Command
 
 RECOVERS_S = 60.0
 """How long after a fault a fleet may still feel it (docs/troubleshooting.md)."""
@@ -17,42 +17,6 @@ class Violation(AssertionError):
     def __init__(self, promise: str, text: str) -> None:
         super().__init__(f"{promise}: {text}")
         self.promise = promise
-
-
-@dataclass(eq=False)
-class Command:
-    """A command, or a call of the Python API."""
-
-    kind: str
-    arguments: dict[str, Any]
-    began_s: float
-    ended_s: float = math.inf
-    code: int | None = None
-    events: list[dict[str, Any]] = field(default_factory=list)
-    published_s: float = math.inf
-    """When it printed that it had published its version."""
-    found: Files | None = None
-    """What it has read or downloaded."""
-
-    @property
-    def last(self) -> dict[str, Any]:
-        return self.events[-1] if self.events else {}
-
-    @property
-    def version(self) -> str:
-        return self.arguments.get("version", "")
-
-    @property
-    def name(self) -> str:
-        return self.arguments.get("name") or self.version.partition(":")[0]
-
-    def overlaps(self, other: "Command", slack_s: float = 0.0) -> bool:
-        return self.began_s <= other.ended_s + slack_s and other.began_s <= self.ended_s + slack_s
-
-    def __str__(self) -> str:
-        about = f"{self.kind} {self.version or self.name}".strip()
-        times = f"{self.began_s:.2f} to {self.ended_s:.2f} s"
-        return f"'{about}' ({times}, exit code {self.code}: {self.last})"
 
 
 @dataclass(eq=False)

@@ -26,7 +26,7 @@ from tests.fleets.checkers.limits import Limits
 from tests.fleets.checkers.reports import Reports
 from tests.fleets.checkers.rollbacks import Rollbacks
 from tests.fleets.faults import Faults
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.folders import folder_for
 from tests.fleets.operations import Operations
 from tests.fleets.scenarios import Scenario, Step
@@ -73,7 +73,7 @@ class Run:
     """What a story has measured, for its `Outcome`."""
 
     def __init__(self, world: World, scenario: Scenario, log: Callable[[str], None]) -> None:
-        fleet = self.fleet = Fleet(world, scenario.shape, log)
+        fleet = self.fleet = JudgedFleet(world, scenario.shape, log)
         installed = self.installed = Installed(fleet)
         self.operations, self.faults = Operations(fleet, installed), Faults(fleet, installed)
         self.ending = Ending(fleet, installed, self.operations)
@@ -138,7 +138,7 @@ Story = Callable[[Run], None]
 class _Standard(logging.Handler):
     """asyncio and aiohttp report lost exceptions through `logging`."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         super().__init__(logging.WARNING)
         self._fleet = fleet
 

@@ -6,13 +6,11 @@ out, which is how the shortest history of a failure is found.
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from tests.fleets.contents import Content, draw_content
-
-LAPTOP = "laptop"
-"""The machine at which commands are typed. It runs no node."""
+from tests.support.virtual_fleet import LAPTOP, Shape
 
 GUEST = "guest"
 """A machine that joins with a token, and is evicted."""
@@ -24,49 +22,6 @@ happens to the fleet. The seeds of tests/fleets/releasing have rollbacks in all 
 MOUNTED, READ = "model", "data"
 """The names of what pods mount, and of what is read from a source across an outage. The usual steps
 leave them alone."""
-
-
-@dataclass(frozen=True)
-class Shape:
-    """A fleet. Its trackers and its first node are in the first site, which has no NAT."""
-
-    trackers: int = 1
-    nodes: int = 2
-    far_nodes: int = 0
-    """So many of the nodes are in a second site."""
-    has_nat: bool = False
-    has_zones: bool = False
-    is_strict: bool = False
-    is_upgraded: bool = False
-    """Its data folders are those of a released version, so it starts in clear."""
-    will_lock: bool = False
-    layout: str = "flat"
-    has_hooks: bool = False
-    has_mirrors: bool = False
-    link_bytes_per_s: float = 125e6
-    disk_call_s: float = 0.0002
-    """Slow links and disks give faults the time to hit a transfer or an installation."""
-    large_bytes: int = 0
-    """From this size on, a file gets a head start and may borrow. 0: the shipped sizes hold."""
-    settings: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """Further settings of each machine, also of one that joins later. They replace the fleet's
-    `layout`, `follow`, `label` and `run`; an empty list leaves a setting out."""
-
-    @property
-    def tracker_names(self) -> list[str]:
-        return [f"tracker{number}" for number in range(1, self.trackers + 1)]
-
-    @property
-    def node_names(self) -> list[str]:
-        return [f"node{number}" for number in range(1, self.nodes + 1)]
-
-    @property
-    def origins(self) -> list[str]:
-        """The machines that commands talk to."""
-        return self.tracker_names or self.node_names[: min(2, self.nodes - self.far_nodes)]
-
-    def __str__(self) -> str:
-        return ", ".join(f"{name}={value}" for name, value in vars(self).items() if value)
 
 
 @dataclass(frozen=True)

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from tests.fleets.contents import Content
-from tests.fleets.fleet import SOURCE_HOST, Fleet
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import SOURCE_HOST
 from tests.virtual.network import Endpoint
 
 
 class Source:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet, self._rng = fleet, fleet.world.generator("source")
         self._versions: list[tuple[float, bytes]] = []
         self.contents: list[Content] = []

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from tests.fleets.offices import Offices
-from tests.fleets.scenarios import Shape
+from tests.support.virtual_fleet import Shape
 from tests.virtual.machines import Site
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

@@ -19,7 +19,8 @@ from dataclasses import replace
 
 from tests.fleets.contents import Content, edited
 from tests.fleets.records import RECOVERS_S
-from tests.fleets.scenarios import MOUNTED, Scenario, Shape, Step, draw_scenario
+from tests.fleets.scenarios import MOUNTED, Scenario, Step, draw_scenario
+from tests.support.virtual_fleet import Shape
 
 KEEP_FREE_BYTES = 3_000_000
 LARGE_BYTES = 250_000

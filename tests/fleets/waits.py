@@ -12,9 +12,9 @@ from typing import Any
 
 from strew.client.fleet.waiting import RESTART_S, STALLED_S
 from tests.fleets.contents import Content
-from tests.fleets.records import Command
 from tests.fleets.running import Run, run_scenario
-from tests.fleets.scenarios import LAPTOP, Scenario, Shape
+from tests.fleets.scenarios import Scenario
+from tests.support.virtual_fleet import LAPTOP, Command, Shape
 
 FLAT, RELEASES = {"layout": "flat"}, {"layout": "releases"}
 ONLY_CURRENT = {"follow": ["app:current"]}

@@ -10,7 +10,8 @@ import time
 from tests.fleets.checkers.level import Level
 from tests.fleets.contents import Content
 from tests.fleets.running import Run
-from tests.fleets.scenarios import LAPTOP, Scenario, Shape
+from tests.fleets.scenarios import Scenario
+from tests.support.virtual_fleet import LAPTOP, Shape
 
 DAY_S = 24 * 3600.0
 PUSHES = 24

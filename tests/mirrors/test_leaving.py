@@ -5,10 +5,10 @@ import time
 import pytest
 
 from strew.mirrors.engine.fetch import NEXT_PEER_S
-from tests.end_to_end.access.test_locking import with_key
 from tests.mirrors.test_locking import HERE, read, source
 from tests.mirrors.test_url import content
 from tests.mirrors.web_server import Source
+from tests.support.virtual_hosts import with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.end_to_end.access.test_locking import Host, with_key
 from tests.mirrors.registry import OCI, image, layer
 from tests.mirrors.test_hub import COMMIT, FILES, REPOSITORY, publish
 from tests.mirrors.web_server import Source
 from tests.support.processes import until
+from tests.support.virtual_hosts import Host, with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

@@ -7,8 +7,8 @@ import pytest
 
 from strew.security.trust.policy import Refusal, Trust
 from strew.tracker.service import Tracker
-from tests.end_to_end.access.test_locking import with_key
 from tests.support.processes import until
+from tests.support.virtual_hosts import with_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

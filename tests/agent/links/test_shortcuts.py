@@ -33,8 +33,8 @@ class TunnelOffice(Office):
     network a card is a second machine with the same sockets."""
 
     def __init__(self, world, patch):
-        self.world, self.switch = world, Site("switch")
-        self.head = world.add_machine("head", "100.64.0.254", Site("centre"))
+        self.world, self._hosts, self.switch = world, {}, Site("switch")
+        self.head = self.add("head", "100.64.0.254", Site("centre"))
         self.desks, self.cards, self.routers = [], {}, {}
         self.attempts = Counter()
         """The connections that were begun to each host."""
@@ -72,7 +72,7 @@ class TunnelOffice(Office):
         for number in range(1, count + 1):
             tunnel = Site(f"tunnel{number}", 0.01)
             tunnel.down.bytes_per_s = tunnel.up.bytes_per_s = 2e6
-            self.desks.append(self.world.add_machine(f"desk{number}", f"100.64.0.{number}", tunnel))
+            self.desks.append(self.add(f"desk{number}", f"100.64.0.{number}", tunnel))
             if is_plugged:
                 self.plug(self.desks[-1])
         return self.desks

@@ -10,9 +10,9 @@ import pytest
 
 import strew
 from tests.cli.followed import fleet_with_node
-from tests.end_to_end.access.test_locking import with_key
 from tests.support.machines import Fleet
 from tests.support.processes import Done
+from tests.support.virtual_hosts import with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.guard("lost data")]

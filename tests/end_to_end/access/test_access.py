@@ -11,18 +11,11 @@ import pytest
 from strew.agent.trust import eviction
 from strew.security.certificates.holders import CertificateHolders, Holder
 from tests.end_to_end.access.test_locked_fleet import joined, locked
-from tests.end_to_end.access.test_locking import FIRST, Host, get, with_key
+from tests.end_to_end.access.test_locking import get
+from tests.support.virtual_hosts import FIRST, Host, with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-
-def printed(host: Host, *words: str, code: int = 0) -> str:
-    """What a command shows to a person."""
-    process = host.world.start_strew(host.machine, list(words), host.env, host.home)
-    ended, text = process.wait(120), process.stdout.read() + process.stderr.read()
-    assert ended == code, text
-    return text
 
 
 def machines(tracker: Host) -> dict[str, dict[str, Any]]:
@@ -40,7 +33,7 @@ def instance(tracker: Host, name: str, token: str) -> Host:
 @pytest.mark.guard("An eviction revokes a certificate")
 def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtual: World) -> None:
     tracker = with_key(virtual, "tracker").start("serve")
-    assert printed(tracker, "access").startswith("not locked: every holder of the fleet key")
+    assert tracker.printed("access").startswith("not locked: every holder of the fleet key")
     tracker.result("lock")
     alice = tracker.token("admin", "--name=alice")
     once = tracker.token("join", "--name=rack7", f"--token={alice}")
@@ -64,13 +57,13 @@ def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtua
     time.sleep(10)
     tracker.token("read")  # the records of ended tokens are dropped now
     assert once[:16] not in str(tracker.result("token", "ls"))
-    [row] = [line.split() for line in printed(tracker, "access").splitlines() if "web3" in line]
+    [row] = [line.split() for line in tracker.printed("access").splitlines() if "web3" in line]
     assert row[2] == retired.machine.host and row[-5:] == ["00h", "ago", "never", "rack7", "alice"]
     assert tracker.result("evict", "web3")["machines"] == [listed["web3"]["id"]]
     assert set(machines(tracker)) == {"tracker", "web4"}
 
     mistyped = ("evict", "--off", "0123456789abcdef" * 2)
-    assert "no machine has enrolled" in printed(tracker, *mistyped, code=3)
+    assert "no machine has enrolled" in tracker.printed(*mistyped, code=3)
     tracker.result(*mistyped, "--force")
     tracker.result("evict", "--off", listed["web3"]["id"])  # a script may repeat an eviction
     assert tracker.run("token", "new", "--role=publish", "--scope=").code == 2
@@ -86,18 +79,18 @@ def test_an_eviction_first_names_the_tokens_that_end_with_it(virtual: World) -> 
     for name in ("web1", "web2"):
         instance(tracker, name, image)
     before = tracker.result("access")["tokens"]
-    text = printed(tracker, "evict", "laptop", "--dry-run")
+    text = tracker.printed("evict", "laptop", "--dry-run")
     assert "publish token ci (" in text and "join token image (" in text
-    assert "join token image (" in printed(tracker, "evict", "web1", "--dry-run")
+    assert "join token image (" in tracker.printed("evict", "web1", "--dry-run")
     assert tracker.result("access")["tokens"] == before and len(machines(tracker)) == 3
 
     assert tracker.result("evict", "laptop", "--alone")["revoked"] == [laptop[:16]]
     evicted = tracker.run("evict", "stolen")
     assert [event["name"] for event in evicted.events if event["type"] == "ends"] == ["thief"]
     assert evicted.final["revoked"] == [stolen[:16], thief[:16]]
-    assert "could come back" in printed(tracker, "evict", "web1", "--alone")
+    assert "could come back" in tracker.printed("evict", "web1", "--alone")
     assert token_names(tracker) == {"ci", "image"}
-    first, second, *_ = printed(tracker, "evict", "web2").splitlines()
+    first, second, *_ = tracker.printed("evict", "web2").splitlines()
     assert first.startswith("join token image (") and second.startswith("web2 is evicted")
     assert token_names(tracker) == {"ci"}
 
@@ -156,7 +149,7 @@ def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> N
     time.sleep(30)  # an alert comes after two minutes
     assert dies.machine.host not in get("/api/v1/targets", reader, authority)[1]
     time.sleep(70)  # until its lease has ended
-    assert dies.machine.host not in printed(tracker, "status")
+    assert dies.machine.host not in tracker.printed("status")
     assert machines(tracker)["c"]["ends_s"] and machines(tracker)["lasting"]["ends_s"] is None
 
     tracker.stop()
@@ -173,5 +166,5 @@ def test_an_evicted_tracker_is_said_to_keep_the_secrets(virtual: World) -> None:
     second.start("serve", f"--join={FIRST}")
     time.sleep(5)
     assert machines(first)["second"]["tracker"]
-    text = printed(first, "evict", "second")
+    text = first.printed("evict", "second")
     assert "still has the authority" in text and "strew lock --new-authority" in text

@@ -1,14 +1,11 @@
 """Machines get, renew and lose certificates of their own. All processes start from strew's entry
 point, in the virtual world."""
 
-import json
 import shlex
 import shutil
-import signal
 import socket
 import time
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -20,8 +17,8 @@ from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import Certified
+from tests.support.virtual_hosts import Host
 from tests.virtual.machines import Site
-from tests.virtual.processes import Process
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -30,36 +27,15 @@ TRACKER = "10.1.0.1:7300"
 DAY_S = 86_400.0
 
 
-class Computer:
-    """A machine with one service. `lines` has all that its processes print."""
+class Computer(Host):
+    """Its services listen on the default ports, and are not waited for, since many cannot join."""
 
     def __init__(self, world: World, name: str, number: int) -> None:
-        self.world = world
-        self.machine = world.add_machine(name, f"10.1.0.{number}", Site("one"))
-        self.data, self.into = self.machine.folder / "data", self.machine.folder / "srv"
-        self.env = {"HOME": str(self.machine.folder), "TMPDIR": str(self.machine.folder)}
-        self.lines: list[str] = []
-        self.service: Process | None = None
-
-    def start(self, *words: str, **env: str) -> Process:
-        process = self.world.start_strew(self.machine, words, self.env | env, self.machine.folder)
-        process.stdout.on_line = process.stderr.on_line = self._note
-        return process
-
-    def _note(self, line: str) -> None:
-        self.lines.append(line)
-        self.world.scheduler.record(line.encode())
-
-    def run(self, *words: str, code: int = 0, **env: str) -> str:
-        before = len(self.lines)
-        ended = self.start(*words, **env).wait(120)
-        said = "\n".join(self.lines[before:])
-        assert ended == code, said
-        return said
+        super().__init__(world, name, f"10.1.0.{number}", Site("one"), STREW_AT="")
 
     def serve(self, *more: str, **env: str) -> None:
         words = ("serve", "--listen=0.0.0.0:7300", f"--data={self.data}", *more)
-        self.service = self.start(*words, **env)
+        self.service = self.spawn(*words, **env)
         time.sleep(1)
 
     def node_words(self, *more: str) -> tuple[str, ...]:
@@ -67,24 +43,12 @@ class Computer:
         return ("node", f"--join={TRACKER}", "--follow=*", *where, *more)
 
     def node(self, *more: str, **env: str) -> None:
-        self.service = self.start(*self.node_words(*more), **env)
+        self.service = self.spawn(*self.node_words(*more), **env)
         time.sleep(4)
         assert self.service.is_alive, self.lines
 
-    def stop(self) -> None:
-        assert self.service is not None
-        self.service.send_signal(signal.SIGTERM)
-        self.service.wait(60)
-
     def admin(self, *words: str, code: int = 0) -> str:
-        return self.run(*words, f"--data={self.data}", code=code)
-
-    def result(self, *words: str) -> dict[str, Any]:
-        lines = self.admin(*words, "--json").splitlines()
-        return dict(json.loads([line for line in lines if line.startswith("{")][-1]))
-
-    def token(self, *more: str, role: str = "join") -> str:
-        return str(self.result("token", "new", f"--role={role}", *more)["token"])
+        return self.printed(*words, f"--data={self.data}", code=code)
 
     @property
     def key(self) -> str:
@@ -95,9 +59,6 @@ class Computer:
         holding = HeldCertificate(self.data)
         assert holding.certified is not None and holding.is_valid(), "\n".join(self.lines)
         return holding.certified
-
-    def said(self, text: str) -> bool:
-        return any(text in line for line in self.lines)
 
 
 @pytest.fixture
@@ -112,9 +73,9 @@ def files_of(folder: Path) -> dict[str, bytes]:
 def test_a_node_waits_for_the_tracker_that_has_made_its_token(computers: list[Computer]) -> None:
     tracker, one, two, *_ = computers
     tracker.serve()
-    token = tracker.token("--uses=2")
+    token = tracker.token("join", "--uses=2")
     tracker.stop()
-    assert "trying again for 60 s" in two.run(*two.node_words(), code=5, STREW_JOIN_TOKEN=token)
+    assert "trying again for 60 s" in two.printed(*two.node_words(), code=5, STREW_JOIN_TOKEN=token)
     one.node(STREW_JOIN_TOKEN=token)
     tracker.serve()
     time.sleep(5)
@@ -125,9 +86,9 @@ def test_a_node_may_start_before_the_first_tracker_of_its_machine(
     computers: list[Computer],
 ) -> None:
     machine = computers[0]
-    node = machine.start("node", "--join=127.0.0.1:7300")
+    node = machine.spawn("node", "--join=127.0.0.1:7300")
     time.sleep(10)
-    machine.start("serve")
+    machine.spawn("serve")
     time.sleep(5)
     assert node.is_alive and machine.said("node at"), machine.lines
 
@@ -137,7 +98,7 @@ def test_a_node_may_start_before_the_first_tracker_of_its_machine(
 def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Computer]) -> None:
     tracker, one, two, three, _ = computers
     tracker.serve()
-    token = tracker.token("--uses=2", "--for=300d")
+    token = tracker.token("join", "--uses=2", "--for=300d")
     one.node("--zone=eu/fra", STREW_JOIN_TOKEN=token)
     one.stop()
     one.node("--zone=eu/fra", STREW_JOIN_TOKEN=token)
@@ -147,12 +108,12 @@ def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Compute
     assert (one.data / "node.id").read_text().strip() == one.certified.digits
     assert "used (2 of 2 uses)" in tracker.admin("token", "ls")
 
-    expired = tracker.token("--for=1s")
+    expired = tracker.token("join", "--for=1s")
     time.sleep(2)
     wrong = token[:20] + ("A" if token[20] != "A" else "B") + token[21:]
     before = files_of(tracker.data)
     for shown, reason in ((token, "is used up"), (expired, "has expired"), (wrong, "unknown")):
-        assert reason in three.run(*three.node_words(), code=6, STREW_JOIN_TOKEN=shown)
+        assert reason in three.printed(*three.node_words(), code=6, STREW_JOIN_TOKEN=shown)
     assert files_of(tracker.data) == before
     assert (
         HeldCertificate(three.data).certificate is None and not (three.data / "fleet.key").exists()
@@ -164,13 +125,13 @@ def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
 ) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    token = tracker.token()
+    token = tracker.token("join")
     one.node(STREW_JOIN_TOKEN=token)
     first = one.certified
     one.stop()
     for name in ("tls/own.pem", "fleet.key", "node.id"):
         (one.data / name).unlink()
-    assert "is used up" in one.run(*one.node_words("--zone=b"), code=6, STREW_JOIN_TOKEN=token)
+    assert "is used up" in one.printed(*one.node_words("--zone=b"), code=6, STREW_JOIN_TOKEN=token)
     one.node(STREW_JOIN_TOKEN=token)
     assert one.certified == first
 
@@ -182,13 +143,13 @@ def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
 ) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    token = tracker.token("--uses=5")
+    token = tracker.token("join", "--uses=5")
     tracker.stop()
     for name in ("authority.key", "enrolled.jsonl"):  # what is left, each holder could make up
         (tracker.data / name).unlink()
-    tracker.start(poser, "--listen=0.0.0.0:7300", f"--data={tracker.data}")
+    tracker.spawn(poser, "--listen=0.0.0.0:7300", f"--data={tracker.data}")
     time.sleep(1)
-    said = one.run(*one.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    said = one.printed(*one.node_words(), code=6, STREW_JOIN_TOKEN=token)
     assert "is not the tracker that made this join token" in said
     assert not (one.data / "fleet.key").exists()
 
@@ -224,7 +185,7 @@ def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
     tracker.serve()
     time.sleep(20)
     assert (one.data / "tls/ca.pem").read_text() == (tracker.data / "tls/ca.pem").read_text()
-    assert tracker.token()
+    assert tracker.token("join")
 
 
 # --- locked fleets --------------------------------------------------------------------------------
@@ -232,8 +193,8 @@ def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
 
 def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
     """Publish a version, which must reach these machines."""
-    (sender.machine.folder / "app").write_text(f"version {tag}")
-    sender.run("push", "app", f"app:{tag}", "--wait", f"--at={TRACKER}", **env)
+    (sender.home / "app").write_text(f"version {tag}")
+    sender.printed("push", "app", f"app:{tag}", "--wait", f"--at={TRACKER}", **env)
     for receiver in receivers:
         assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
 
@@ -260,7 +221,7 @@ def locked(computers: list[Computer]) -> str:
     """Lock a tracker and three nodes, which have joined with the token that is returned."""
     tracker, *nodes, _ = computers
     tracker.serve()
-    token = tracker.token("--uses=9")
+    token = tracker.token("join", "--uses=9")
     for node in nodes:
         node.node(STREW_JOIN_TOKEN=token)
     tracker.admin("lock")
@@ -274,10 +235,10 @@ def test_the_command_that_a_token_prints_works_in_profile_strict(computers: list
     printed = tracker.admin("token", "new", "--role=join", f"--at={TRACKER}")
     [line] = [line for line in printed.splitlines() if "STREW_JOIN_TOKEN" in line]
     variable, _, *words = shlex.split(line.replace("DIR", str(one.into)))
-    one.start(*words, STREW_JOIN_TOKEN=variable.partition("=")[2])
+    one.spawn(*words, STREW_JOIN_TOKEN=variable.partition("=")[2])
     time.sleep(4)
-    push(tracker, 1, one, STREW_TOKEN=tracker.token(role="publish"))
-    two.start(*two.node_words(), STREW_FLEET_KEY=tracker.key)
+    push(tracker, 1, one, STREW_TOKEN=tracker.token("publish"))
+    two.spawn(*two.node_words(), STREW_FLEET_KEY=tracker.key)
     time.sleep(10)
     assert HeldCertificate(two.data).certificate is None and not (two.into / "app").exists()
 
@@ -286,11 +247,11 @@ def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
     computers: list[Computer],
 ) -> None:
     tracker, by_hand, by_token, *_ = computers
-    folder, own = tracker.machine.folder / "ca", by_hand.machine.folder
-    tracker.run("key", "ca", str(folder))
+    folder, own = tracker.home / "ca", by_hand.home
+    tracker.printed("key", "ca", str(folder))
     tracker.serve("--profile=strict", f"--tls-issuer={folder}", "--allow-host=10.1.0.1")
-    by_hand.run("key", "issue", "own", f"--ca={folder}", f"--host={by_hand.machine.host}")
-    token = tracker.token("--uses=2")
+    by_hand.printed("key", "issue", "own", f"--ca={folder}", f"--host={by_hand.machine.host}")
+    token = tracker.token("join", "--uses=2")
     [certificate] = [*own.rglob("own.pem"), *folder.rglob("own.pem")]
     files = (f"--tls-cert={certificate}", f"--tls-key={certificate.with_suffix('.key')}")
     by_hand.node("--profile=strict", f"--tls-ca={folder}/ca.pem", *files, STREW_JOIN_TOKEN=token)
@@ -312,7 +273,7 @@ def test_certificates_renew_themselves_also_after_a_month(computers: list[Comput
     off.node()
     assert off.certified == before and sleeper.certified and tracker.certified
     push(tracker, 1, sleeper, off)
-    assert "was evicted" in gone.run(*gone.node_words(), code=6)
+    assert "was evicted" in gone.printed(*gone.node_words(), code=6)
 
 
 @pytest.mark.guard("UDP", "An eviction revokes a certificate")
@@ -321,7 +282,7 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
 ) -> None:
     tracker, one, two, gone, pod = computers
     token = locked(computers)
-    reader = tracker.token("--scope=app:*", role="read")
+    reader = tracker.token("read", "--scope=app:*")
     push(tracker, 1, one, two, gone)
     old, peer = shared_key(gone), gone.certified.digits
     assert hears(old, one) and not hears(FleetKey.parse(tracker.key), one)
@@ -330,20 +291,20 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     time.sleep(4.5)
     assert (gone.into / "app").read_text() == "version 1" and shared_key(gone) == old
     assert not hears(old, one) and not hears(old, two) and hears(shared_key(one), two)
-    pod.run(
+    pod.printed(
         "get", "app:2", f"--at={TRACKER}", f"--from={one.machine.host}:7301", STREW_TOKEN=reader
     )
     time.sleep(60)
     for node in (one, two):
-        members = node.run("status", f"--at={node.machine.host}:7301", "--json")
+        members = node.printed("status", f"--at={node.machine.host}:7301", "--json")
         assert peer not in members and one.certified.digits in members
         assert not node.said("suspect") and not node.said("no UDP")
 
     assert gone.said("was evicted from this fleet")
     gone.stop()
-    said = gone.run(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    said = gone.printed(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
     assert "was evicted" in said and "was revoked" in said
-    gone.node(STREW_JOIN_TOKEN=tracker.token())
+    gone.node(STREW_JOIN_TOKEN=tracker.token("join"))
     assert gone.certified.digits != peer
     push(tracker, 3, one, two, gone)
 
@@ -354,8 +315,8 @@ def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
 ) -> None:
     tracker, one, *_, laptop = computers
     tracker.serve()
-    one.node(STREW_JOIN_TOKEN=tracker.token())
-    token = tracker.token("--name=alice", role="publish")
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    token = tracker.token("publish", "--name=alice")
     laptop.env |= {"STREW_FLEET_KEY": tracker.key, "STREW_TOKEN": token}
     assert "strew lock" in tracker.admin("evict", "alice", code=3)
     tracker.admin("lock")
@@ -366,12 +327,12 @@ def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
     time.sleep(5)
     assert not hears(old, one)
     for address in (TRACKER, f"{one.machine.host}:7301"):
-        assert laptop.start("ls", f"--at={address}").wait(60) != 0
-    laptop.env["STREW_TOKEN"] = tracker.token("--name=bob", role="publish")
+        assert laptop.spawn("ls", f"--at={address}").wait(60) != 0
+    laptop.env["STREW_TOKEN"] = tracker.token("publish", "--name=bob")
     push(laptop, 2, one)
     tracker.admin("token", "revoke", laptop.env["STREW_TOKEN"][:16])
     time.sleep(5)
-    assert laptop.start("ls", f"--at={one.machine.host}:7301").wait(60) != 0
+    assert laptop.spawn("ls", f"--at={one.machine.host}:7301").wait(60) != 0
     push(tracker, 3, one)
 
 
@@ -382,7 +343,7 @@ def test_an_eviction_survives_a_restored_backup(
 ) -> None:
     tracker, one, gone, *_ = computers
     tracker.serve()
-    token = tracker.token("--uses=9")
+    token = tracker.token("join", "--uses=9")
     for node in (one, gone):
         node.node(STREW_JOIN_TOKEN=token)
     if not before_lock:
@@ -404,7 +365,7 @@ def test_an_eviction_survives_a_restored_backup(
     tracker.serve()
     time.sleep(20)
     assert tracker.said("evicted") and shared_key(one) == key
-    assert "was evicted" in gone.run(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    assert "was evicted" in gone.printed(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
     push(tracker, 1, one)
 
 
@@ -422,7 +383,7 @@ def test_a_machine_moves_to_another_zone_only_with_a_new_token(computers: list[C
     one.node("--zone=asia", STREW_FLEET_KEY=tracker.key)
     assert one.certified.zone == "us" and one.said("believe the zone in this node's certificate")
     one.stop()
-    one.node("--zone=asia", STREW_JOIN_TOKEN=tracker.token())
+    one.node("--zone=asia", STREW_JOIN_TOKEN=tracker.token("join"))
     assert (one.certified.digits, one.certified.zone) == (peer, "asia")
 
 
@@ -433,7 +394,9 @@ def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
     tracker.serve()
     signer = tracker.data / "publisher.key"
     second.serve(f"--join={TRACKER}", f"--sign-with={signer}", STREW_FLEET_KEY=tracker.key)
-    token = tracker.token("--uses=2")  # as that of a released node, it is not used for enrolling
+    token = tracker.token(
+        "join", "--uses=2"
+    )  # as that of a released node, it is not used for enrolling
     for node in (one, gone):
         node.node(STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=token)
     assert second.certified and not (second.data / "authority.key").exists()
@@ -446,10 +409,10 @@ def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
 def test_get_trusts_the_publisher_of_a_strict_fleet_on_its_machines(virtual: World) -> None:
     tracker, node = Computer(virtual, "tracker", 1), Computer(virtual, "node", 2)
     tracker.serve("--profile=strict")
-    node.node(STREW_JOIN_TOKEN=tracker.token())
-    (tracker.machine.folder / "file").write_text("content")
-    tracker.run("push", "file", "app:1", f"--at={TRACKER}")
+    node.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    (tracker.home / "file").write_text("content")
+    tracker.printed("push", "file", "app:1", f"--at={TRACKER}")
     for computer in (tracker, node):
-        computer.run("get", "app:1", "-o", "got", f"--at={TRACKER}")
-        assert (computer.machine.folder / "got").read_text() == "content"
-        assert "(trusted)" in computer.run("show", "app:1", f"--at={TRACKER}")
+        computer.printed("get", "app:1", "-o", "got", f"--at={TRACKER}")
+        assert (computer.home / "got").read_text() == "content"
+        assert "(trusted)" in computer.printed("show", "app:1", f"--at={TRACKER}")

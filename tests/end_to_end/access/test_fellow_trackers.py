@@ -30,15 +30,15 @@ BOTH = f"{TRACKER},{SECOND}"
 
 def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
     """Publish a version at the tracker that answers, which must reach these machines."""
-    (sender.machine.folder / "app").write_text(f"version {tag}")
-    sender.run("push", "app", f"app:{tag}", "--wait", f"--at={BOTH}", **env)
+    (sender.home / "app").write_text(f"version {tag}")
+    sender.printed("push", "app", f"app:{tag}", "--wait", f"--at={BOTH}", **env)
     time.sleep(3)
     for receiver in receivers:
         assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
 
 
 def join(second: Computer, first: Computer) -> None:
-    second.serve(f"--join={TRACKER}", STREW_JOIN_TOKEN=first.token("--tracker"))
+    second.serve(f"--join={TRACKER}", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
     time.sleep(4)
     assert second.service is not None and second.service.is_alive, second.lines
 
@@ -51,19 +51,19 @@ def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
     join(second, first)
     for name in ("fleet.key", "publisher.key", "authority.key"):
         assert (second.data / name).read_bytes() == (first.data / name).read_bytes()
-    revoked = first.token(role="publish")
+    revoked = first.token("publish")
     first.admin("token", "revoke", revoked[:16])
-    image = first.token("--uses=9", "--for=90d")
-    ci.env["STREW_TOKEN"] = first.token("--for=90d", role="publish")
+    image = first.token("join", "--uses=9", "--for=90d")
+    ci.env["STREW_TOKEN"] = first.token("publish", "--for=90d")
     first.service.kill()
     for day in range(0, 15, 5):
         push(ci, day, one)
         skip(5 * DAY_S, computers)
         time.sleep(25)
-    assert "revoked" in ci.run("rm", "app:0", f"--at={SECOND}", STREW_TOKEN=revoked, code=6)
+    assert "revoked" in ci.printed("rm", "app:0", f"--at={SECOND}", STREW_TOKEN=revoked, code=6)
     second.stop()
     second.serve(f"--join={TRACKER}")
-    late.service = late.start(*late.node_words(f"--join={SECOND}"), STREW_JOIN_TOKEN=image)
+    late.service = late.spawn(*late.node_words(f"--join={SECOND}"), STREW_JOIN_TOKEN=image)
     time.sleep(10)
     push(second, 20, one, late)
     old = shared_key(one)
@@ -79,7 +79,7 @@ def test_trackers_at_rest_rarely_ask_each_other(
     first, second, one, *_ = computers
     lock(first, one)
     join(second, first)
-    second.admin("token", "revoke", first.token(role="read")[:16])
+    second.admin("token", "revoke", first.token("read")[:16])
     time.sleep(2)
     sealed, seal = [], copying.encrypt_copy
     monkeypatch.setattr(copying, "encrypt_copy", lambda *given: sealed.append(1) or seal(*given))
@@ -92,11 +92,13 @@ def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) 
     first, second, one, *_ = computers
     lock(first)
     serve = ("serve", f"--join={TRACKER}", f"--data={second.data}")
-    for_nodes, for_trackers = first.token(), first.token("--tracker")
-    assert "is for nodes" in second.run(*serve, STREW_JOIN_TOKEN=for_nodes, code=6)
-    assert "is for a tracker" in one.run(*one.node_words(), STREW_JOIN_TOKEN=for_trackers, code=6)
+    for_nodes, for_trackers = first.token("join"), first.token("join", "--tracker")
+    assert "is for nodes" in second.printed(*serve, STREW_JOIN_TOKEN=for_nodes, code=6)
+    assert "is for a tracker" in one.printed(
+        *one.node_words(), STREW_JOIN_TOKEN=for_trackers, code=6
+    )
     admin = ("token", "new", "--role=join", "--tracker", f"--at={TRACKER}")
-    assert "cannot let in" in one.run(*admin, STREW_TOKEN=first.token(role="admin"), code=6)
+    assert "cannot let in" in one.printed(*admin, STREW_TOKEN=first.token("admin"), code=6)
     one.node(STREW_JOIN_TOKEN=for_nodes)
     one.stop()
     one.serve(f"--join={TRACKER}", f"--sign-with={first.data}/publisher.key")
@@ -109,7 +111,7 @@ def test_a_tracker_gets_lost_secrets_back_from_another(computers: list[Computer]
     lock(first)
     join(second, first)
     second.stop()
-    token = first.token(role="read")
+    token = first.token("read")
     for name in ("authority.key", "publisher.key", "tokens.json"):
         (second.data / name).unlink()
     second.serve(f"--join={TRACKER}")
@@ -124,11 +126,11 @@ def test_a_tracker_names_the_signing_key_that_it_cannot_get_back(computers: list
     first, second, *_ = computers
     lock(first)
     join(second, first)
-    token = first.token("--tracker")
+    token = first.token("join", "--tracker")
     first.stop()
     second.stop()
     (second.data / "publisher.key").unlink()
-    said = second.run(
+    said = second.printed(
         "serve", f"--data={second.data}", f"--join={TRACKER}", STREW_JOIN_TOKEN=token, code=5
     )
     assert f"has lost '{second.data / 'publisher.key'}'" in said
@@ -141,8 +143,8 @@ def test_a_tracker_that_has_missed_a_join_says_that_an_eviction_leaves_the_token
     lock(first)
     join(second, first)
     second.stop()
-    token = first.token("--uses=2")
-    one.service = one.start(*one.node_words(f"--join={BOTH}"), STREW_JOIN_TOKEN=token)
+    token = first.token("join", "--uses=2")
+    one.service = one.spawn(*one.node_words(f"--join={BOTH}"), STREW_JOIN_TOKEN=token)
     time.sleep(5)
     first.stop()
     second.serve(f"--join={TRACKER}")
@@ -189,7 +191,7 @@ def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Compu
     tracker.machine.disk.size_bytes = used_bytes(tracker.machine)
     tracker.admin("evict", peer)
     tracker.machine.disk.size_bytes = None
-    path = tracker.machine.folder / "new.key"
+    path = tracker.home / "new.key"
     new = new_signing_key(path).public
     for computer in (tracker, one):
         computer.admin("key", "trust", new.text)

@@ -20,7 +20,7 @@ __all__ = ["computers"]
 def lock(tracker: Computer, *nodes: Computer) -> None:
     """Start and lock a fleet, whose nodes join by token."""
     tracker.serve()
-    token = tracker.token("--uses=9")
+    token = tracker.token("join", "--uses=9")
     for node in nodes:
         node.node(STREW_JOIN_TOKEN=token)
     tracker.admin("lock")
@@ -52,7 +52,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
         time.sleep(15)
     assert (tracker.data / "tls/own.pem").read_bytes() == before and one.certified
     assert tracker.said("certificate in trouble") and readiness(tracker, 7300) == 200
-    assert "app:1" in tracker.run("ls")
+    assert "app:1" in tracker.printed("ls")
     tracker.stop()
     tracker.machine.disk.size_bytes = None
     tracker.serve()
@@ -88,7 +88,7 @@ def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
     for computer in (tracker, one):
         computer.machine.epoch_s += 7200
     tracker.serve()
-    token = tracker.token("--uses=9", "--for=1d")
+    token = tracker.token("join", "--uses=9", "--for=1d")
     is_key = credential == "fleet key"
     one.node(**{"STREW_FLEET_KEY": tracker.key} if is_key else {"STREW_JOIN_TOKEN": token})
     for computer in (tracker, one):
@@ -108,7 +108,7 @@ def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     """Its clock is behind, so the dates say that the intruder came before the revocation."""
     tracker, one, intruder, *_ = computers
     lock(tracker, one)
-    token = tracker.token("--uses=9", "--for=1d")
+    token = tracker.token("join", "--uses=9", "--for=1d")
     tracker.stop()
     backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
     tracker.serve()
@@ -135,7 +135,7 @@ def test_an_instance_stays_if_its_tracker_had_an_old_date_for_a_moment(
 ) -> None:
     tracker, one, *_ = computers
     lock(tracker)
-    token = tracker.token("--ephemeral")
+    token = tracker.token("join", "--ephemeral")
     one.node(STREW_JOIN_TOKEN=token)
     tracker.admin("token", "revoke", token[:16])
     tracker.machine.epoch_s -= 40 * DAY_S
@@ -166,10 +166,10 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
     one.stop()
     for name in ("tls/own.key", "fleet.key"):
         (one.data / name).rename(one.data / "aside")
-        assert name in one.run(*one.node_words(), code=9)
+        assert name in one.printed(*one.node_words(), code=9)
         (one.data / "aside").rename(one.data / name)
     (one.data / "tls/own.key").unlink()
-    one.node(STREW_JOIN_TOKEN=tracker.token())
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
     push(tracker, 1, one)
 
 
@@ -196,6 +196,8 @@ def test_a_node_beside_a_locked_tracker_uses_its_join_token(computers: list[Comp
     lock(tracker)
     data = tracker.data.with_name("node")
     words = ("node", f"--join={TRACKER}", f"--data={data}")
-    node = tracker.start(*words, STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=tracker.token())
+    node = tracker.spawn(
+        *words, STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=tracker.token("join")
+    )
     time.sleep(4)
     assert node.is_alive and HeldCertificate(data).is_valid(), tracker.lines

@@ -10,9 +10,10 @@ import pytest
 from strew.api.formats.lifetimes import DAY_S
 from strew.security.certificates.own import files_in
 from strew.security.key_files import publisher_key
-from tests.end_to_end.access.test_locking import FIRST, Host, get, with_key
+from tests.end_to_end.access.test_locking import get
 from tests.fleets.checkers.views_asking import Metrics
 from tests.support.processes import until
+from tests.support.virtual_hosts import FIRST, Host, with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -31,9 +32,9 @@ def skip(world: World, days: float) -> None:
 
 
 def text_of(host: Host, *words: str) -> str:
-    process = host.world.start_strew(host.machine, words, host.env, host.home)
-    assert process.wait(120) == 0, process.stderr.read()
-    return process.stdout.read()
+    done = host.run_plain(*words)
+    assert done.code == 0, done.err
+    return done.out
 
 
 def findings(host: Host, check: str) -> list[tuple[str, str]]:

@@ -20,8 +20,9 @@ from strew.security.certificates.authority import Authority
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
 from strew.security.vault import Vault
-from tests.end_to_end.access.test_locking import FIRST, KEY, Host, get, started, with_key
+from tests.end_to_end.access.test_locking import get
 from tests.support.processes import until
+from tests.support.virtual_hosts import FIRST, KEY, Host, started, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
@@ -163,7 +164,7 @@ def test_plain_payload_is_shown(virtual: World) -> None:
     found = plain.run("doctor").out
     assert "plain-payload" in found and "traffic is encrypted" not in found
     tracker.result("lock")
-    status = virtual.start_strew(tracker.machine, ["status"], tracker.env, tracker.home)
+    status = tracker.spawn("status")
     assert status.wait(60) == 0
     [line] = [line for line in status.stdout.read().splitlines() if "in clear" in line]
     assert "1 machine" in line and "plain-payload" in line

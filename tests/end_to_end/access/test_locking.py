@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
 import ssl
 import time
 import urllib.error
@@ -20,106 +19,16 @@ import pytest
 from strew.agent.trust import locking
 from strew.agent.trust.protection import Protection
 from strew.api.server import gate
-from strew.fleet_key import FleetKey
 from strew.protocol.records import Lock
 from strew.security.fleet_state import STATE_FILE
 from strew.security.key_files import publisher_key
 from strew.security.trust.keys import SigningKey
-from tests.support.processes import Done, until
-from tests.virtual.machines import Site
+from tests.support.processes import until
+from tests.support.virtual_hosts import CONTENT, FIRST, KEY, Host, started, with_key
 from tests.virtual.network import Endpoint
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
-
-FIRST = "10.1.0.1:7300"
-KEY = FleetKey(bytes(range(32)))
-CONTENT = b"the content of a confidential file "
-
-
-class Host:
-    """A machine with a home folder. Its commands talk to the first machine."""
-
-    def __init__(self, world: World, name: str, **env: str) -> None:
-        first = world.network.machines.get("10.1.0.1")
-        address = f"10.1.0.{len(world.network.machines)}"
-        self.machine = world.add_machine(name, address, first.site if first else Site("eu"))
-        self.world, self.home = world, self.machine.folder
-        self.data = self.home / "data"
-        self.env = {"HOME": str(self.home), "TMPDIR": str(self.home), "STREW_AT": FIRST} | env
-
-    def run(self, *words: str, **env: str) -> Done:
-        process = self.world.start_strew(
-            self.machine, [*words, "--json"], self.env | env, self.home
-        )
-        return Done(process.wait(120), process.stdout.read(), process.stderr.read())
-
-    def result(self, *words: str, **env: str) -> dict[str, Any]:
-        done = self.run(*words, **env)
-        assert done.code == 0, done.out + done.err
-        return done.final
-
-    def start(self, *words: str) -> Host:
-        """Run a service; without words, the same as before."""
-        self._words = words or self._words
-        words = (
-            *self._words,
-            f"--listen={self.machine.host}:7300",
-            f"--data={self.data}",
-            "--json",
-        )
-        self.service = self.world.start_strew(self.machine, words, self.env, self.home)
-        while "listening" not in (line := self.service.stdout.readline()):  # a warning may be first
-            assert line, self.service.stderr.read()
-        return self
-
-    def as_released(self) -> None:
-        """Make the data folder as a released version leaves it."""
-        self.data.mkdir(mode=0o700)
-        (self.data / "node.id").write_text(os.urandom(16).hex())
-
-    def join(self, *flags: str) -> Host:
-        return self.start("node", f"--join={FIRST}", "--follow=secret-app:*", "--into=in", *flags)
-
-    def take_first_address(self) -> Host:
-        self.machine.host = "10.1.0.1"
-        self.world.network.machines["10.1.0.1"] = self.machine
-        return self
-
-    def stop(self) -> None:
-        self.service.terminate()
-        assert self.service.wait(60) == 0
-
-    def token(self, role: str, *flags: str) -> str:
-        return str(self.result("token", "new", "--role", role, *flags)["token"])
-
-    def push(self, tag: int, *flags: str, size: int = 300_000, **env: str) -> Done:
-        (self.home / "secret-file").write_bytes(CONTENT * 99 + os.urandom(size) + b"%d" % tag)
-        if not any(flag.startswith("--expect") for flag in flags):
-            flags = ("--expect=0", *flags)
-        return self.run("push", "secret-file", f"secret-app:{tag}", *flags, **env)
-
-    def has(self, tag: int) -> bool:
-        path = self.home / "in/secret-file"
-        return path.exists() and path.read_bytes().endswith(b"%d" % tag)
-
-    @property
-    def state(self) -> str:
-        path = self.data / STATE_FILE
-        return path.read_text().strip() if path.exists() else "clear"
-
-
-def with_key(world: World, name: str, **env: str) -> Host:
-    return Host(world, name, STREW_FLEET_KEY=KEY.text, **env)
-
-
-def started(world: World, *first: str) -> tuple[Host, Host, Host]:
-    """The first machine, and two nodes that have only the fleet key."""
-    hosts = with_key(world, "first").start(*first), with_key(world, "a"), with_key(world, "b")
-    for host in hosts[1:]:
-        host.join()
-    time.sleep(5)
-    return hosts
 
 
 def get(path: str, token: str = "", authority: str = "", at: str = FIRST) -> tuple[int, str]:
@@ -205,7 +114,7 @@ def test_nodes_that_trust_only_a_key_which_none_of_them_has_encrypt_too(virtual:
 
 def test_serve_says_what_is_open(virtual: World) -> None:
     host = Host(virtual, "tracker")
-    serve = virtual.start_strew(host.machine, ["serve"], host.env, host.home)
+    serve = host.spawn("serve")
     [line] = until(lambda: [x for x in serve.stderr.lines if "not locked" in x], "the line", 10)
     assert "can publish" in line and "'strew lock'" in line
 
@@ -348,10 +257,9 @@ def test_the_fleet_key_cannot_answer_a_command_with_a_token(virtual: World) -> N
 
 
 def _completed(host: Host) -> list[str]:
-    words = ["completion", "words", "--", "strew get s"]
-    process = host.world.start_strew(host.machine, words, host.env, host.home)
-    assert process.wait(60) == 0
-    return process.stdout.read().split()
+    done = host.run_plain("completion", "words", "--", "strew get s")
+    assert done.code == 0
+    return done.out.split()
 
 
 @pytest.mark.slow

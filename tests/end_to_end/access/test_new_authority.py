@@ -50,8 +50,8 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     first, second, one, off, ci = computers
     lock(first, one, off)
     join(second, first)
-    image, reader = first.token("--uses=9"), first.token("--scope=app:*", role="read")
-    ci.env["STREW_TOKEN"] = first.token(role="publish")
+    image, reader = first.token("join", "--uses=9"), first.token("read", "--scope=app:*")
+    ci.env["STREW_TOKEN"] = first.token("publish")
     push(ci, 1, one, off)
     off.stop()
     old = authority_of(first)
@@ -63,7 +63,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     theirs = admin_token_of(second)
     assert f"admin.token of {second.certified.digits[:12]}" in first.admin("access")
     first.admin("evict", second.certified.digits, "--off")
-    assert "revoked" in ci.run("token", "ls", f"--at={TRACKER}", STREW_TOKEN=theirs, code=6)
+    assert "revoked" in ci.printed("token", "ls", f"--at={TRACKER}", STREW_TOKEN=theirs, code=6)
     first.admin("lock", "--new-authority")
     time.sleep(70)
     assert stolen == authority_of(second) != authority_of(first) == authority_of(one)
@@ -74,7 +74,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     shutil.rmtree(second.data / "tls")
     second.serve()
     time.sleep(2)
-    assert second.start("ls", f"--at={one.machine.host}:7301").wait(60) != 0
+    assert second.spawn("ls", f"--at={one.machine.host}:7301").wait(60) != 0
     second.stop()
 
     off.node()
@@ -85,7 +85,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     second.node(STREW_JOIN_TOKEN=image)
     assert HeldCertificate(second.data).is_valid()
     from_node = f"--from={one.machine.host}:7301"
-    ci.run("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
+    ci.printed("get", "app:3", f"--at={TRACKER}", from_node, STREW_TOKEN=reader)
 
 
 def test_a_node_follows_new_authorities_that_come_before_it_can_listen_again(
@@ -151,7 +151,7 @@ def test_a_node_without_a_stream_asks_rarely_and_follows_a_new_authority(
     lock(tracker, one, two)
     two.stop()
     words = [word for word in two.node_words() if not word.startswith("--join")]
-    two.service = two.start(*words, f"--join={one.machine.host}:7301")
+    two.service = two.spawn(*words, f"--join={one.machine.host}:7301")
     time.sleep(CUT_OFF.max_s)
     asked, renew = [], Issuer.renew
     monkeypatch.setattr(Issuer, "renew", lambda *given: asked.append(1) or renew(*given))
@@ -179,7 +179,7 @@ def test_admin_tokens_outlast_new_authorities_and_a_restart(computers: list[Comp
     second.serve(f"--join={TRACKER}")
     time.sleep(30)
     assert [admin_token_of(tracker) for tracker in trackers] == before
-    computers[-1].run("token", "ls", f"--at={TRACKER}", STREW_TOKEN=before[0])
+    computers[-1].printed("token", "ls", f"--at={TRACKER}", STREW_TOKEN=before[0])
 
 
 def test_a_new_admin_token_pins_the_new_authority(computers: list[Computer]) -> None:
@@ -187,14 +187,14 @@ def test_a_new_admin_token_pins_the_new_authority(computers: list[Computer]) -> 
     trackers = first, second = computers[:2]
     lock(first)
     join(second, first)
-    old_pin = pin_of(first.token())
+    old_pin = pin_of(first.token("join"))
     first.admin("lock", "--new-authority")
     time.sleep(70)
     for tracker in trackers:
         (tracker.data / "admin.token").unlink()
     time.sleep(70)
     pins = {pin_of(admin_token_of(tracker)) for tracker in trackers}
-    assert pins == {pin_of(first.token())} != {old_pin}
+    assert pins == {pin_of(first.token("join"))} != {old_pin}
 
 
 def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_afterwards(
@@ -216,7 +216,7 @@ def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_after
     first.serve()
     time.sleep(30)
     assert authority_of(second) == authority_of(first)
-    assert "newer authority" not in second.run("status")
+    assert "newer authority" not in second.printed("status")
 
 
 def test_a_new_authority_that_cannot_be_saved_is_a_failure(computers: list[Computer]) -> None:

@@ -36,7 +36,7 @@ def restore(tracker: Computer, after_s: float = 0.0) -> None:
     time.sleep(after_s)
     shutil.rmtree(tracker.data)
     shutil.copytree(tracker.data.with_name("backup"), tracker.data)
-    tracker.service = tracker.start("serve", "--listen=0.0.0.0:7300", f"--data={tracker.data}")
+    tracker.service = tracker.spawn("serve", "--listen=0.0.0.0:7300", f"--data={tracker.data}")
 
 
 def states(tracker: Computer) -> dict[str, tuple[str, int]]:
@@ -49,9 +49,12 @@ def states(tracker: Computer) -> dict[str, tuple[str, int]]:
 def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Computer]) -> None:
     tracker, one, two, three, laptop = computers
     tracker.serve()
-    one.node(STREW_JOIN_TOKEN=tracker.token())
-    lost, kept = (tracker.token(f"--name={name}", role="publish") for name in ("lost", "kept"))
-    once, image = tracker.token("--name=once"), tracker.token("--name=image", "--uses=5")
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    lost, kept = (tracker.token("publish", f"--name={name}") for name in ("lost", "kept"))
+    once, image = (
+        tracker.token("join", "--name=once"),
+        tracker.token("join", "--name=image", "--uses=5"),
+    )
     back_up(tracker)
     two.node(STREW_JOIN_TOKEN=once)
     three.node(STREW_JOIN_TOKEN=image)
@@ -61,13 +64,13 @@ def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Com
         node.stop()
     one.stop()
     one.node()  # it has the records on its disk
-    (laptop.machine.folder / "app.txt").write_text("stolen")
+    (laptop.home / "app.txt").write_text("stolen")
     one.machine.delay_s = 0.3  # so that the request is there before the node's answer
     restore(tracker, after_s=100)  # the node tries only every 30 s by then
     time.sleep(0.3)
     push, key = ("push", "app.txt", "app:1", f"--at={TRACKER}"), {"STREW_FLEET_KEY": one.key}
-    assert "was revoked" in laptop.run(*push, code=6, STREW_TOKEN=lost, **key)
-    laptop.run(*push, code=0, STREW_TOKEN=kept, **key)
+    assert "was revoked" in laptop.printed(*push, code=6, STREW_TOKEN=lost, **key)
+    laptop.printed(*push, code=0, STREW_TOKEN=kept, **key)
     assert states(tracker) == {
         "lost": ("revoked", 0),
         "kept": ("live", 0),
@@ -81,16 +84,16 @@ def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Com
 def test_a_node_that_was_off_ends_the_token_and_what_it_has_made(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    one.node(STREW_JOIN_TOKEN=tracker.token())
-    admin = tracker.token("--name=admin", role="admin")
-    tracker.token("--name=before", f"--token={admin}", role="read")
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    admin = tracker.token("admin", "--name=admin")
+    tracker.token("read", "--name=before", f"--token={admin}")
     back_up(tracker)
     tracker.admin("token", "revoke", id_of(admin), "--alone")
     time.sleep(5)
     one.stop()
     restore(tracker)
     time.sleep(1)
-    tracker.token("--name=after", f"--token={admin}", role="read")
+    tracker.token("read", "--name=after", f"--token={admin}")
     one.node()
     time.sleep(10)
     assert states(tracker) == {
@@ -108,7 +111,7 @@ def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
 ) -> None:
     tracker, one, gone, *_ = computers
     tracker.serve("--profile=strict")
-    token = tracker.token("--name=image", "--uses=5")
+    token = tracker.token("join", "--name=image", "--uses=5")
     for node in (one, gone):
         node.node(STREW_JOIN_TOKEN=token)
     back_up(tracker)
@@ -130,7 +133,7 @@ def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
 def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    one.node(STREW_JOIN_TOKEN=tracker.token())
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
     publisher = FleetKey.parse(tracker.key).publish_token()
     back_up(tracker)
     time.sleep(5)
@@ -152,7 +155,7 @@ def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list
 def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    revocation = Revocation(id_of(tracker.token("--name=ci", role="publish")), Spent(True))
+    revocation = Revocation(id_of(tracker.token("publish", "--name=ci")), Spent(True))
     one.node(STREW_FLEET_KEY=tracker.key)
     one.stop()
     record = withdrawal_of(revocation, 0, clocks.unix_s())

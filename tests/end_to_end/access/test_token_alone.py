@@ -16,9 +16,10 @@ from strew.cli import main
 from strew.cli.call import root_app
 from strew.security.access.tokens import id_of
 from strew.security.vault import TOKENS_FILE
-from tests.end_to_end.access.test_locking import CONTENT, FIRST, Host, get
+from tests.end_to_end.access.test_locking import get
 from tests.mirrors.web_server import Source
 from tests.support.processes import Done, until
+from tests.support.virtual_hosts import CONTENT, FIRST, Host
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
@@ -124,8 +125,7 @@ def typed(host: Host, line: str) -> Done:
     """Run a line as a shell does."""
     words = shlex.split(line)
     env = dict(word.split("=", 1) for word in words[: words.index("strew")])
-    process = host.world.start_strew(host.machine, words[len(env) + 1 :], host.env | env, host.home)
-    return Done(process.wait(120), process.stdout.read(), process.stderr.read())
+    return host.run_plain(*words[len(env) + 1 :], **env)
 
 
 def has_key(host: Host, tracker: Host) -> bool:
@@ -261,8 +261,7 @@ def test_the_printed_commands_join_and_publish_without_the_fleet_key(
         return str(until(lambda: [line for line in lines if part in line], part, 10)[0])
 
     first, node, builder = (Host(virtual, name) for name in ("first", "node", "builder"))
-    words = [command, f"--listen={FIRST}", f"--data={first.data}"]
-    service = virtual.start_strew(first.machine, words, first.env, first.home)
+    service = first.spawn(command, f"--listen={FIRST}", f"--data={first.data}")
     welcome = service.stdout.lines
     join, publish = (
         printed(typed(first, printed(welcome, f"--role {role}")).err.splitlines(), "TOKEN=")
@@ -272,8 +271,7 @@ def test_the_printed_commands_join_and_publish_without_the_fleet_key(
         [welcome, service.stderr.lines]
     )
     variable, _, *words = shlex.split(join)
-    env = node.env | dict([variable.split("=")])
-    virtual.start_strew(node.machine, words, env, node.home)
+    node.spawn(*words, **dict([variable.split("=")]))
     time.sleep(5)
     (builder.home / "PATH").write_text("content")
     done = typed(builder, publish.replace("NAME:TAG", "app:1 --expect 1"))

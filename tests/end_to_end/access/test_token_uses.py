@@ -63,10 +63,10 @@ def test_of_machines_that_start_together_exactly_the_uses_get_in(
     join(third, first)
     second.machine.delay_s = 0.05
     for uses, key_only in ((1, False), (20, False), (4, True)):
-        token = second.token("--name=web", f"--uses={uses}")
+        token = second.token("join", "--name=web", f"--uses={uses}")
         assert let_in(token, [TRACKER, SECOND, THIRD] * uses, key_only=key_only) == uses
         assert all(states(each)["web"] == ("used", uses) for each in (first, second, third))
-    token = first.token("--uses=3")
+    token = first.token("join", "--uses=3")
     first.stop()
     assert let_in(token, [SECOND, THIRD] * 3) == 3
 
@@ -75,7 +75,7 @@ def test_a_frozen_tracker_keeps_nobody_out_and_counts_nobody_twice(
     trackers: list[Computer],
 ) -> None:
     first, second = trackers
-    token = first.token("--name=web", "--uses=14")
+    token = first.token("join", "--name=web", "--uses=14")
     first.service.send_signal(signal.SIGSTOP)
     assert let_in(token, [SECOND] * 12) == 12
     first.service.send_signal(signal.SIGCONT)
@@ -88,7 +88,7 @@ def test_a_tracker_that_starts_learns_the_uses_before_it_grants_one(
     trackers: list[Computer],
 ) -> None:
     first, second = trackers
-    token = first.token("--uses=4")
+    token = first.token("join", "--uses=4")
     assert let_in(token, [TRACKER]) == 1
     first.service.kill()
     assert let_in(token, [SECOND] * 2) == 2
@@ -100,7 +100,7 @@ def test_a_tracker_that_starts_learns_the_uses_before_it_grants_one(
 def test_no_use_comes_back(computers: list[Computer], trackers: list[Computer]) -> None:
     """Not by an eviction, a lapse, a new authority, or trackers that ran one at a time."""
     first, second, one, *_ = computers
-    token = first.token("--name=web", "--uses=7", "--ephemeral", "--for=90d")
+    token = first.token("join", "--name=web", "--uses=7", "--ephemeral", "--for=90d")
     one.node(STREW_JOIN_TOKEN=token)
     first.admin("evict", one.machine.host)
     one.stop()

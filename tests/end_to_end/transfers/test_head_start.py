@@ -1,6 +1,5 @@
 """A large file travels while `strew push` still hashes it."""
 
-import json
 import random
 import time
 
@@ -17,28 +16,31 @@ SIZE, RATE, HASHING_S = 6_000_000, 5e5, 6.0
 DATA = random.Random(1).randbytes(SIZE)
 
 
-class Fleet:
+class Pushing:
+    """A laptop with a large file, a tracker and two nodes, all on slow links."""
+
     def __init__(self, world):
         computers = [Computer(world, f"m{number}", number) for number in range(1, 5)]
         self.tracker, self.laptop, *self.nodes = computers
         self.hashing_s = HASHING_S
         self.tracker.serve()
-        token = self.tracker.token("--uses=2")
+        token = self.tracker.token("join", "--uses=2")
         for node in self.nodes:
             node.node(STREW_JOIN_TOKEN=token)
         for computer in computers:
             computer.machine.up.bytes_per_s = RATE
         self.laptop.env |= {"STREW_AT": TRACKER, "STREW_FLEET_KEY": self.tracker.key}
-        self.file = self.laptop.machine.folder / "big"
+        self.file = self.laptop.home / "big"
         self.file.write_bytes(DATA)
 
     def push(self, name="app:1"):
         began_s = time.monotonic()
-        said = self.laptop.run("push", self.file.name, name, "--wait", "--json")
-        assert "warning" not in said and "Traceback" not in said
+        done = self.laptop.run("push", self.file.name, name, "--wait")
+        said = done.out + done.err
+        assert done.code == 0 and "warning" not in said and "Traceback" not in said
         for node in self.nodes:
             assert (node.into / self.file.name).read_bytes() == self.file.read_bytes()
-        return json.loads(said.splitlines()[-1]) | {"took_s": time.monotonic() - began_s}
+        return done.final | {"took_s": time.monotonic() - began_s}
 
     def copies(self):
         """On the tracker and each node."""
@@ -52,7 +54,7 @@ def fleet(virtual, monkeypatch):
         time.sleep(fleet.hashing_s)
         return read(source, on_progress, known)
 
-    read, fleet = disk.read_manifest, Fleet(virtual)
+    read, fleet = disk.read_manifest, Pushing(virtual)
     monkeypatch.setattr("strew.client.push.sources.LARGE_BYTES", SIZE)
     monkeypatch.setattr("strew.client.push.notice.LARGE_BYTES", SIZE)
     monkeypatch.setattr(disk, "read_manifest", slowly)
@@ -74,14 +76,14 @@ def test_hashing_costs_no_time_and_later_pushes_reuse_the_file(fleet):
 
 def test_all_arrives_long_before_the_hashing_ends_in_a_locked_fleet(fleet):
     fleet.tracker.admin("lock")
-    fleet.laptop.env["STREW_TOKEN"] = fleet.tracker.token(role="publish")
+    fleet.laptop.env["STREW_TOKEN"] = fleet.tracker.token("publish")
     fleet.hashing_s = 60.0
     assert fleet.push()["took_s"] < 63.0
 
 
 @pytest.mark.parametrize("pause_s", [0, 60])
 def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet, pause_s):
-    pushing = fleet.laptop.start("push", "big", "app:1")
+    pushing = fleet.laptop.spawn("push", "big", "app:1")
     time.sleep(HASHING_S - 1)
     pushing.kill()
     time.sleep(pause_s)
@@ -92,7 +94,7 @@ def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet, pause_s):
 
 @pytest.mark.guard("false success")
 def test_a_file_that_is_cut_off_meanwhile_leaves_only_what_has_arrived(fleet):
-    pushing = fleet.laptop.start("push", "big", "app:1")
+    pushing = fleet.laptop.spawn("push", "big", "app:1")
     time.sleep(3)
     assert fleet.copies() == [1, 1, 1]
     fleet.file.write_bytes(b"short")

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.end_to_end.access.test_locking import FIRST, Host, with_key
 from tests.support.processes import until
+from tests.support.virtual_hosts import FIRST, Host, with_key
 from tests.virtual.machines import Site
 
 pytestmark = pytest.mark.virtual

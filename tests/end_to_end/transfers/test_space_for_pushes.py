@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from strew.client.fleet import waiting
-from tests.end_to_end.access.test_locking import Host, with_key
 from tests.support.processes import Done
+from tests.support.virtual_hosts import Host, with_key
 from tests.virtual.disks import used_bytes
 from tests.virtual.world import World
 
@@ -64,8 +64,7 @@ def test_hard_links_count_once(virtual: World) -> None:
 def test_a_push_that_was_killed_does_not_keep_out_the_next(virtual: World, seed: int) -> None:
     _, desk = fleet(virtual, 5 * MIB)
     write(desk.home / "app.bin", 3 * MIB)
-    words = ["push", "app.bin", "app:1", "--rate=1M"]
-    killed = virtual.start_strew(desk.machine, words, desk.env, desk.home)
+    killed = desk.spawn("push", "app.bin", "app:1", "--rate=1M")
     time.sleep(2)
     killed.kill()
     write(desk.home / "app.bin", 3 * MIB, seed)

@@ -6,9 +6,9 @@ import signal
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from tests.fleets.fleet import RESTART_S, Fleet
-from tests.fleets.records import Command, Disturbance
-from tests.fleets.scenarios import LAPTOP
+from tests.fleets.fleet import JudgedFleet
+from tests.fleets.records import Disturbance
+from tests.support.virtual_fleet import LAPTOP, RESTART_S, Command
 
 ERROR, USAGE, NOT_FOUND, INTEGRITY, UNAVAILABLE, DENIED = 1, 2, 3, 4, 5, 6
 DISK, PARTIAL, CONFIGURATION, DEADLINE, INTERRUPTED = 7, 8, 9, 10, 130
@@ -84,7 +84,7 @@ CAUSES = (
 
 
 class Causes:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet, self._records = fleet, fleet.records
 
     def was_cut(self, command: Command) -> bool:

@@ -8,7 +8,7 @@ from tests.fleets.checkers.causes import DESTROYING
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import possible
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.operations import Operations
 from tests.fleets.scenarios import GUEST
 from tests.virtual.processes import Process
@@ -18,7 +18,7 @@ CONVERGES_S = 400.0
 
 
 class Ending:
-    def __init__(self, fleet: Fleet, installed: Installed, operations: Operations) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed, operations: Operations) -> None:
         self._fleet, self._installed, self._operations = fleet, installed, operations
         self._without_copy: set[str] = set()
         """Versions of which `push ID` has warned that only other machines have them."""

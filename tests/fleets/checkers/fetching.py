@@ -17,8 +17,8 @@ from tests.fleets.checkers.causes import DESTROYING, DISKS, OUTAGES
 from tests.fleets.checkers.holders import size_setting
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import Command, Member
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class _Receipt:
 
 
 class Fetching:
-    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed) -> None:
         self._fleet, self._records, self._installed = fleet, fleet.records, installed
         self._receipts: dict[tuple[str, bytes], _Receipt] = {}
         """The last one of each machine and digest."""
@@ -53,7 +53,7 @@ class Fetching:
 
         Arrivals._count = counting
 
-    def _received(self, host: Host, manifest: Manifest, indexes: list[int]) -> None:
+    def _received(self, host: Member, manifest: Manifest, indexes: list[int]) -> None:
         fleet, artifact = self._fleet, manifest.id
         self._sizes[host.name][artifact] = manifest.size_bytes
         if manifest.is_provisional:  # its chunks have no digests
@@ -88,7 +88,7 @@ class Fetching:
             return [push for push in pushes if push.arguments["content"] in contents]
         return [push for push in pushes if not told[push]]
 
-    def _may_overlap(self, host: Host, earlier: _Receipt, artifact: str, size_bytes: int) -> bool:
+    def _may_overlap(self, host: Member, earlier: _Receipt, artifact: str, size_bytes: int) -> bool:
         """Whether two downloads that run at the same time may both fetch a chunk. One does not wait
         for the other if they share little, at an origin, or if that is early, stalled or in the
         background."""
@@ -111,7 +111,7 @@ class Fetching:
             )
         )
 
-    def _may_be_lost(self, host: Host, digest: bytes, earlier: _Receipt) -> bool:
+    def _may_be_lost(self, host: Member, digest: bytes, earlier: _Receipt) -> bool:
         records = self._records
         if any(
             fault.kind in (*DESTROYING, *DISKS)
@@ -134,7 +134,7 @@ class Fetching:
             for push in pushes
         )
 
-    def _wanted_s(self, host: Host, artifact: str) -> float:
+    def _wanted_s(self, host: Member, artifact: str) -> float:
         """When the present download of an artifact can have begun at the earliest."""
         records, pushes = self._records, self._pushes_of(artifact)
         if not pushes:
@@ -146,7 +146,7 @@ class Fetching:
         pods = [p for p in records.pods if p.machine == host.name and p.version in versions]
         return max(first.began_s, min((pod.began_s for pod in pods), default=0.0))
 
-    def _was_removed(self, host: Host, name: str, content: Content) -> bool:
+    def _was_removed(self, host: Member, name: str, content: Content) -> bool:
         """Whether `strew rm` may have deleted a version. A complete one also goes by `keep`, and
         when its tag is given to other files."""
         records, fleet = self._records, self._fleet
@@ -166,10 +166,10 @@ class Fetching:
             return is_surplus
         return (is_surplus or is_moved) and self._has_had(host, name, content)
 
-    def _has_had(self, host: Host, name: str, content: Content) -> bool:
+    def _has_had(self, host: Member, name: str, content: Content) -> bool:
         return any(content in view.present for view in self._installed.views[host.name, name])
 
-    def _was_replaced(self, host: Host, push: Command, digest: bytes, since_s: float) -> bool:
+    def _was_replaced(self, host: Member, push: Command, digest: bytes, since_s: float) -> bool:
         """Whether the machine has installed a version without a chunk since that time. With the
         layout releases, that ends only incomplete downloads."""
         if host.layout == "releases" and self._has_had(host, push.name, push.arguments["content"]):

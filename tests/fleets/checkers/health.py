@@ -3,7 +3,8 @@ event loop spins, and no peer is banned but for wrong bytes."""
 
 import json
 
-from tests.fleets.fleet import RESTART_S, Fleet
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import RESTART_S
 from tests.virtual.processes import Process
 
 TURNS_PER_S_MAX = 8000
@@ -16,7 +17,7 @@ MAY_END = ("full_disk", "bad_disk", "wrong_clock", "lost_file", "evicted")
 class Health:
     """`look` also does the work of a service manager."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet = fleet
         self._turns: dict[int, tuple[float, int]] = {}
         self._ended_s: dict[int, float] = {}

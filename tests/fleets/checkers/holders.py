@@ -16,9 +16,10 @@ from strew.settings.quantity import parse_size
 from tests.fleets.checkers.causes import OUTAGES, RECONNECTS_S, STOPPING
 from tests.fleets.checkers.names import has_written, is_ordered, possible
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Command, Pod
+from tests.fleets.fleet import JudgedFleet
+from tests.fleets.records import Pod
 from tests.fleets.source import Source
+from tests.support.virtual_fleet import Command, Member
 
 COUNTED_BYTES = 20_000
 """Smaller files are not looked at."""
@@ -48,12 +49,12 @@ class Stored:
     is_held: bool
 
 
-def size_setting(host: Host, name: str) -> int | None:
+def size_setting(host: Member, name: str) -> int | None:
     return parse_size(host.settings[name]) if name in host.settings else None
 
 
 class Holders:
-    def __init__(self, fleet: Fleet, source: Source | None) -> None:
+    def __init__(self, fleet: JudgedFleet, source: Source | None) -> None:
         self._fleet, self._records, self._source = fleet, fleet.records, source
 
     def holds_until_s(self, pod: Pod) -> float:
@@ -75,7 +76,7 @@ class Holders:
                 until_s = max(until_s, fault.ended_s + SWEEP_EVERY_S + 3.0)
         return until_s
 
-    def files(self, host: Host) -> list[Stored]:
+    def files(self, host: Member) -> list[Stored]:
         """The files with content in a node's data folder and below its `into`."""
         by_size, by_digest = defaultdict(set), defaultdict(set)
         for content in self._contents():
@@ -101,7 +102,7 @@ class Holders:
         pushed = {push.arguments["content"] for push in self._records.of("push")}
         return pushed | {*(self._source.contents if self._source else ())}
 
-    def _held(self, host: Host) -> set[Content | None]:
+    def _held(self, host: Member) -> set[Content | None]:
         fleet, now, held = self._fleet, self._fleet.now, set[Content | None]()
         for pod in self._records.pods:  # one that waits elsewhere may be served from here
             is_here = pod.machine == host.name
@@ -116,7 +117,7 @@ class Holders:
         pushes = self._records.of("push")
         return held | {push.arguments["content"] for push in pushes if self._is_wanted(host, push)}
 
-    def _is_wanted(self, host: Host, push: Command) -> bool:
+    def _is_wanted(self, host: Member, push: Command) -> bool:
         """Whether a machine may have to keep a version as its origin, its reader or a follower."""
         fleet, now = self._fleet, self._fleet.now
         is_read = push.arguments["source"] == "address" and now <= push.ended_s + MIRROR_HOLDS_S

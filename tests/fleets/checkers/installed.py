@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.fleets.contents import Content, Files
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.virtual.machines import Machine
 
 
@@ -30,7 +30,7 @@ class View:
 
 
 class Installed:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet = fleet
         self._published: dict[str, dict[tuple[str, Files], Content]] = {"flat": {}, "releases": {}}
         """For each layout, by the folder below `into` and the files that it makes of a version."""

@@ -9,7 +9,8 @@ from asyncio.sslproto import SSLProtocol
 from collections import Counter, deque
 from pathlib import Path
 
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import Member
 
 SLACK = {"memory": 100_000, "disk": 300_000, "tasks": 2, "threads": 2, "descriptors": 4}
 """What may differ between two days, in bytes or in number."""
@@ -68,7 +69,7 @@ def files_of(folder: Path) -> Counter[str]:
 
 
 class Level:
-    def __init__(self, fleet: Fleet, versions_per_day: int) -> None:
+    def __init__(self, fleet: JudgedFleet, versions_per_day: int) -> None:
         self._fleet = fleet
         self._slack = SLACK | SWAYING | {"records of names": 3 * versions_per_day * NAME_BYTES}
         self._slack["largest log"] = LOG_BYTES
@@ -84,7 +85,7 @@ class Level:
         self._days.append({(h.name, what): n for h in hosts for what, n in self._uses(h).items()})
         self._fleet.log(f"day {len(self._days)}: {self._days[-1]}")
 
-    def _uses(self, host: Host) -> dict[str, int]:
+    def _uses(self, host: Member) -> dict[str, int]:
         world, process = self._fleet.world, host.service
         loop = process.threads[0].loop
         tasks = asyncio.all_tasks(loop)

@@ -5,7 +5,8 @@ from collections.abc import Hashable
 
 from strew.net.encryption.scratch import PIECE_BYTES
 from strew.settings.quantity import parse_size
-from tests.fleets.fleet import SOURCE_HOST, Fleet
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import SOURCE_HOST
 from tests.virtual.network import Endpoint
 
 MARGIN = 1.15
@@ -15,7 +16,7 @@ TLS, each connection also reads PIECE_BYTES ahead."""
 
 
 class Limits:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet = fleet
         self._excess: dict[Hashable, tuple[float, float]] = {}
         """For each limit, the bytes beyond it, and the time of that figure."""

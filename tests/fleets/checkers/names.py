@@ -4,9 +4,9 @@ of the tracker, and `keep` removes only old versions (docs/run.md)."""
 import math
 
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.scenarios import MOUNTED, READ, ROLLED_BACK
+from tests.support.virtual_fleet import Command
 
 CHANGING = ("push", "remove", "activate", "rollback")
 
@@ -19,7 +19,7 @@ def has_written(command: Command) -> bool:
     return command.code == 0 or any(e["type"] == "published" for e in command.events)
 
 
-def is_ordered(fleet: Fleet, earlier: Command, later: Command) -> bool:
+def is_ordered(fleet: JudgedFleet, earlier: Command, later: Command) -> bool:
     """Whether the whole fleet takes one command as the later one. Origins that cannot reach each
     other order versions by their clocks."""
     records, origins = fleet.records, fleet.shape.origins
@@ -29,7 +29,7 @@ def is_ordered(fleet: Fleet, earlier: Command, later: Command) -> bool:
     return is_known and records.is_calm(earlier.began_s, later.ended_s)
 
 
-def existing(fleet: Fleet) -> dict[str, Content]:
+def existing(fleet: JudgedFleet) -> dict[str, Content]:
     """The versions that a user expects to be there, the latest last. No checker judges by this."""
     versions: dict[str, Content] = {}
     for write in fleet.records.of("push", "remove"):
@@ -43,7 +43,9 @@ def existing(fleet: Fleet) -> dict[str, Content]:
     return dict(list(versions.items())[-kept:])
 
 
-def possible(fleet: Fleet, version: str, first_s: float, last_s: float) -> set[Content | None]:
+def possible(
+    fleet: JudgedFleet, version: str, first_s: float, last_s: float
+) -> set[Content | None]:
     """All that a version may have been in that time. None: it was not published."""
     records, shape = fleet.records, fleet.shape
     writes = records.of("push", "remove", name=version.partition(":")[0])

@@ -12,16 +12,17 @@ from tests.fleets.checkers.causes import (
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import CHANGING, SPREADS_S, possible
 from tests.fleets.contents import Content, digest_of
-from tests.fleets.fleet import Fleet
-from tests.fleets.records import RECOVERS_S, Command
+from tests.fleets.fleet import JudgedFleet
+from tests.fleets.records import RECOVERS_S
 from tests.fleets.source import Source
+from tests.support.virtual_fleet import Command
 
 FRESH_S = 60.0
 """A mirror checks its source again after this time (docs/reference/mirrors.md)."""
 
 
 class Reports:
-    def __init__(self, fleet: Fleet, installed: Installed, source: Source | None) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed, source: Source | None) -> None:
         self._fleet, self._records = fleet, fleet.records
         self._installed, self._source = installed, source
         self._causes = Causes(fleet)

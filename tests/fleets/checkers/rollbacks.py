@@ -11,12 +11,12 @@ from itertools import pairwise
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import CHANGING, SPREADS_S, is_ordered
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import Command
 
 
 class Rollbacks:
-    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed) -> None:
         self._fleet, self._records, self._installed = fleet, fleet.records, installed
 
     def check(self) -> None:

@@ -9,7 +9,8 @@ from itertools import pairwise
 from tests.fleets.checkers.holders import COUNTED_BYTES, HINDERING, Holders, Stored, size_setting
 from tests.fleets.checkers.names import has_written, is_ordered
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import Member
 from tests.virtual.disks import free_bytes
 
 MAKES_ROOM_S = 6.0
@@ -19,7 +20,7 @@ JUST_USED_S, DRIFT = 300.0, 0.05
 
 
 class Room:
-    def __init__(self, fleet: Fleet, holders: Holders) -> None:
+    def __init__(self, fleet: JudgedFleet, holders: Holders) -> None:
         self._fleet, self._holders = fleet, holders
         self._looked_s = 0.0
         self._spare_s: dict[str, dict[tuple[str, str], float]] = {}
@@ -35,7 +36,7 @@ class Room:
             for host in self._fleet.nodes:
                 self._look_at(host)
 
-    def _look_at(self, host: Host) -> None:
+    def _look_at(self, host: Member) -> None:
         fleet, now = self._fleet, self._fleet.now
         keep_bytes, limit_bytes = (size_setting(host, n) for n in ("keep-free", "store-limit"))
         before, had = self._spare_s.pop(host.name, {}), self._digests.pop(host.name, set())
@@ -63,7 +64,7 @@ class Room:
                     text = f"{host.name} is beyond its {limit}, and nobody holds {file.path}"
                     fleet.violated("room", text)
 
-    def _is_just_used(self, host: Host, file: Stored) -> bool:
+    def _is_just_used(self, host: Member, file: Stored) -> bool:
         """Whether a file may wait for its next use on a short disk. A start counts as a use."""
         now, free = self._fleet.now, free_bytes(host.machine)
         has_started = any(
@@ -77,7 +78,7 @@ class Room:
             host, "keep-free"
         )
 
-    def _find_kept(self, host: Host, had: set[str], has: set[str]) -> None:
+    def _find_kept(self, host: Member, had: set[str], has: set[str]) -> None:
         for content in self._kept(host) if had else ():
             large = {d for path, d in content.files if len(content.entries[path]) > COUNTED_BYTES}
             if large and large <= had:
@@ -85,7 +86,7 @@ class Room:
                 if not large <= has:
                     self._fleet.violated("room", f"{host.name} has deleted the kept {content}")
 
-    def _kept(self, host: Host) -> list[Content]:
+    def _kept(self, host: Member) -> list[Content]:
         """The last versions of the names that were only pushed, one after the other."""
         fleet, records, kept = self._fleet, self._fleet.records, []
         origins = [fleet.hosts[name].settings for name in fleet.shape.origins]

@@ -8,7 +8,7 @@ from collections import Counter
 from tests.fleets.checkers.causes import OUTAGES, RECONNECTS_S
 from tests.fleets.checkers.holders import Holders
 from tests.fleets.checkers.names import SPREADS_S, has_written
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.records import Pod
 from tests.virtual.processes import Process
 
@@ -16,7 +16,7 @@ REPORTS_S = 10.0
 
 
 class Usage:
-    def __init__(self, fleet: Fleet, holders: Holders) -> None:
+    def __init__(self, fleet: JudgedFleet, holders: Holders) -> None:
         self._fleet, self._records, self._holders = fleet, fleet.records, holders
         fleet.on_line.append(self._on_line)
 

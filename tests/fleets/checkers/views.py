@@ -30,8 +30,8 @@ from typing import Any
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.views_asking import RULES, Asking, Metrics, NoAnswer, table_in
 from tests.fleets.checkers.views_facts import HOOKS, Fact, Facts, Record, is_running
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import Command, Member
 from tests.virtual.processes import Process
 
 PAUSES_S = (3.0, 12.0, 30.0, 55.0)
@@ -49,7 +49,10 @@ class Views:
     and what that leads to (`Content.about`)."""
 
     def __init__(
-        self, fleet: Fleet, installed: Installed, activated_tag: Callable[[str, str, str], str]
+        self,
+        fleet: JudgedFleet,
+        installed: Installed,
+        activated_tag: Callable[[str, str, str], str],
     ) -> None:
         self.fleet, self.activated_tag = fleet, activated_tag
         self.facts, self.asking = Facts(fleet, installed), Asking(fleet)
@@ -57,7 +60,7 @@ class Views:
         """The token that each command had in its environment."""
         fleet.on_start.append(self._on_start)
 
-    def _on_start(self, _: Host, process: Process) -> None:
+    def _on_start(self, _: Member, process: Process) -> None:
         if command := getattr(process, "command", None):
             self.tokens[command] = process.env.get("STREW_TOKEN", "")
 
@@ -93,7 +96,7 @@ def _told(facts: Iterable[Fact]) -> str:
     return ", ".join(map(str, facts)) or "no machine follows it"
 
 
-def _find(items: Iterable[Json], host: Host) -> Json | None:
+def _find(items: Iterable[Json], host: Member) -> Json | None:
     """The item of a machine. Its address may be that of its NAT, so its id decides."""
     peer = (host.data / "node.id").read_text().strip()
     return next((item for item in items if peer in (item.get("id"), item.get("node"))), None)
@@ -103,7 +106,7 @@ def _ageless(rows: list[Json]) -> list[Json]:
     return [row | {"heard_s": None} for row in rows]
 
 
-def _line_of(text: str, host: Host) -> str:
+def _line_of(text: str, host: Member) -> str:
     """All that a command has printed about a machine."""
     words = ((host.data / "node.id").read_text()[:12], host.address)
     return " ".join(line for line in text.splitlines() if any(word in line for word in words))
@@ -137,7 +140,7 @@ class _Look:
         if not holds:
             self.wrong.append((promise, f"{self._where}{text}"))
 
-    def at_origin(self, origin: Host) -> None:
+    def at_origin(self, origin: Member) -> None:
         self._where = f"at {origin.name}, "
         self._read_names(self._ask.result(origin, "ls")["names"])
         status = self._ask.result(origin, "status")
@@ -153,7 +156,7 @@ class _Look:
             self._tracker_metrics(self._ask.metrics(origin), status["releases"])
         self._rows(origin)
 
-    def at_api(self, origin: Host) -> None:
+    def at_api(self, origin: Member) -> None:
         self._where = f"at {origin.name}, "
         names = self._ask.api(origin, "names")
         self._read_names([r | {"published_unix_s": r["published_s"]} for r in names])
@@ -180,7 +183,7 @@ class _Look:
             if name not in unknown
         }
 
-    def _has_row(self, host: Host, name: str) -> bool:
+    def _has_row(self, host: Member, name: str) -> bool:
         """An ephemeral machine that is off has one only if it was lost in a hook or a wave."""
         is_gone = host.is_ephemeral and not is_running(host)
         has_waves = any(record.tag != "current" for record in self._pointers(name))
@@ -361,7 +364,7 @@ class _Look:
 
     # --- rows ------------------------------------------------------------------------------------
 
-    def _rows(self, origin: Host, *, is_brief: bool = False) -> None:
+    def _rows(self, origin: Member, *, is_brief: bool = False) -> None:
         answer = self._ask.api(origin, "releases?rows=1")
         if not isinstance(answer, dict):
             self.expect("view-rows", False, "there are no rows")
@@ -420,7 +423,7 @@ class _Look:
 
     # --- strew status NAME:TAG -------------------------------------------------------------------
 
-    def _versions(self, origin: Host, name: str) -> None:
+    def _versions(self, origin: Member, name: str) -> None:
         facts = self._facts[name]
         versions = {record.files: record for record in self._records[name] if record.is_version}
         wanted = {fact.wanted.files for fact in self._wanting(name)}
@@ -512,7 +515,7 @@ class _Look:
             for fact in facts:
                 self._active_version(fact, metrics)
 
-    def _paused(self, host: Host, facts: list[Fact], metrics: Metrics) -> None:
+    def _paused(self, host: Member, facts: list[Fact], metrics: Metrics) -> None:
         """An alert only fires if its condition holds in each scrape."""
         alert, disk = "StrewTransferPaused", host.machine.disk
         is_blocked = any(fact.is_blocked or self._lacks_room_to_stage(fact) for fact in facts)

@@ -11,8 +11,8 @@ from typing import Any
 
 import yaml
 
-from tests.fleets.fleet import Fleet, Host
-from tests.fleets.scenarios import LAPTOP
+from tests.fleets.fleet import JudgedFleet
+from tests.support.virtual_fleet import LAPTOP, Member
 
 ANSWERS_S = 60.0
 
@@ -85,15 +85,13 @@ def table_in(text: str, title: str) -> list[dict[str, str]]:
 class Asking:
     """Its processes are not among the commands of a run. Each method raises NoAnswer."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: JudgedFleet) -> None:
         self._fleet, self._world = fleet, fleet.world
 
-    def text(self, origin: Host, *words: str) -> str:
+    def text(self, origin: Member, *words: str) -> str:
         """What a command prints at the laptop."""
-        laptop, world = self._fleet.hosts[LAPTOP], self._world
-        env = {name: value for name, value in laptop.env.items() if value}
         words = (*words, f"--at={origin.address}")
-        process = world.start_strew(laptop.machine, words, env, world.folder)
+        process = self._fleet.hosts[LAPTOP].spawn(*words)
         try:
             process.wait(ANSWERS_S)
         except subprocess.TimeoutExpired:
@@ -103,10 +101,10 @@ class Asking:
             raise NoAnswer(f"'strew {' '.join(words)}' ended with {process.returncode}: {said}")
         return "".join(process.stdout.lines)
 
-    def result(self, origin: Host, *words: str) -> dict[str, Any]:
+    def result(self, origin: Member, *words: str) -> dict[str, Any]:
         return json.loads(self.text(origin, *words, "--json").splitlines()[-1])
 
-    def get(self, host: Host, path: str) -> str:
+    def get(self, host: Member, path: str) -> str:
         """Ask a service from its own machine, which may be behind NAT."""
         headers, answers = {"Authorization": f"Bearer {self._fleet.key.viewer_token()}"}, []
 
@@ -125,8 +123,8 @@ class Asking:
             raise NoAnswer(f"{host.name} answers {path} with {status}: {body}")
         return body
 
-    def api(self, host: Host, path: str) -> Any:
+    def api(self, host: Member, path: str) -> Any:
         return json.loads(self.get(host, f"/api/v1/{path}"))
 
-    def metrics(self, host: Host) -> Metrics:
+    def metrics(self, host: Member) -> Metrics:
         return Metrics(self.get(host, "/metrics"))

@@ -11,8 +11,9 @@ from blake3 import blake3
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Files
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.records import RECOVERS_S
+from tests.support.virtual_fleet import Member
 from tests.virtual.processes import Process
 
 REPORTS_S = 5.0
@@ -76,7 +77,7 @@ class Fact:
     `tags` has the tags that may be reported for them.
     """
 
-    host: Host
+    host: Member
     name: str
     is_away: bool
     pointer: Record | None
@@ -124,11 +125,11 @@ class Fact:
         return f"{self.host.name}{' (away)' * self.is_away} is {states} with {wanted}"
 
 
-def is_running(host: Host) -> bool:
+def is_running(host: Member) -> bool:
     return host.service is not None and host.service.is_alive
 
 
-def _is_in_wave(host: Host, wave: str) -> bool:
+def _is_in_wave(host: Member, wave: str) -> bool:
     """A wave is a label, or the highest number of its machines."""
     if wave.isdecimal():
         peer = (host.data / "node.id").read_bytes().strip()
@@ -136,7 +137,7 @@ def _is_in_wave(host: Host, wave: str) -> bool:
     return not wave or f"wave={wave}" in host.settings.get("label", ())
 
 
-def _newest_followed(host: Host, records: list[Record]) -> Record | None:
+def _newest_followed(host: Member, records: list[Record]) -> Record | None:
     followed = [record for record in records if host.follows(record.reference)]
     return ([record for record in followed if record.tag != "previous"] or followed or [None])[-1]
 
@@ -144,7 +145,7 @@ def _newest_followed(host: Host, records: list[Record]) -> Record | None:
 class Facts:
     """It must exist before the first hook runs."""
 
-    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed) -> None:
         self._fleet, self._installed = fleet, installed
         self._ended_s: dict[int, float] = {}
         self._started_s: dict[int, float] = {}
@@ -162,11 +163,11 @@ class Facts:
         content = self._fleet.records.contents.get(artifact)
         return content.files if content is not None else None
 
-    def was_cut(self, host: Host, name: str) -> bool:
+    def was_cut(self, host: Member, name: str) -> bool:
         """Whether a signal has ended the last hook of a name."""
         return any(process.returncode < 0 for process in self._hooks[host.name, name][-1:])
 
-    def heard_until_s(self, host: Host) -> float:
+    def heard_until_s(self, host: Member) -> float:
         """Until when an origin has surely got the reports of a machine that is away. Only
         trackers get them unasked, and they save them when they stop in order."""
         fleet, pid = self._fleet, host.service.pid
@@ -182,7 +183,7 @@ class Facts:
         is_settled = self._started_s[pid] < until_s
         return until_s if fleet.shape.trackers and is_settled else 0.0
 
-    def of(self, host: Host, name: str, records: list[Record]) -> Fact:
+    def of(self, host: Member, name: str, records: list[Record]) -> Fact:
         """`records` are those of all names, the oldest first."""
         own = [record for record in records if record.name == name]
         pointers = [r for r in own if r.is_pointer and _is_in_wave(host, r.tag[len("current.") :])]
@@ -200,7 +201,7 @@ class Facts:
             host, name, not is_running(host), pointer, wanted, possible, present, runs, tags
         )
 
-    def _runs(self, host: Host, name: str) -> list[Run]:
+    def _runs(self, host: Member, name: str) -> list[Run]:
         """In the order in which they began."""
         running = [
             process
@@ -219,7 +220,7 @@ class Facts:
         return runs
 
     def _possible(
-        self, host: Host, name: str, runs: list[Run], since_s: float
+        self, host: Member, name: str, runs: list[Run], since_s: float
     ) -> dict[Files | None, frozenset[str]] | None:
         fleet, possible = self._fleet, {}
         is_lost = host.is_ephemeral and not is_running(host)

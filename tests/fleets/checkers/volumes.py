@@ -8,7 +8,7 @@ from tests.fleets.checkers.causes import DESTROYING, OUTAGES, RECONNECTS_S
 from tests.fleets.checkers.holders import COUNTED_BYTES, HINDERING, Holders, size_setting
 from tests.fleets.checkers.names import possible
 from tests.fleets.contents import Content
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.records import Pod
 from tests.fleets.scenarios import MOUNTED
 from tests.virtual.disks import free_bytes
@@ -23,7 +23,7 @@ SHARES_S = 3.0
 
 
 class Volumes:
-    def __init__(self, fleet: Fleet, holders: Holders) -> None:
+    def __init__(self, fleet: JudgedFleet, holders: Holders) -> None:
         self._fleet, self._records, self._holders = fleet, fleet.records, holders
         self._owed_s: dict[Pod, float] = {}
         """Since when nothing has stood between a waiting pod and its version."""

@@ -22,8 +22,9 @@ import aiohttp
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.views_asking import Metrics
 from tests.fleets.faults import Faults
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.lasting.people import PAUSES_S, People
+from tests.support.virtual_fleet import Member
 
 RECOVERS_S = sum(PAUSES_S)
 
@@ -35,16 +36,18 @@ TRIES_S = 8.0
 
 
 class Checker:
-    def __init__(self, fleet: Fleet, faults: Faults, installed: Installed, people: People) -> None:
+    def __init__(
+        self, fleet: JudgedFleet, faults: Faults, installed: Installed, people: People
+    ) -> None:
         self._fleet, self._faults, self._installed, self._people = fleet, faults, installed, people
-        self.evicted: list[Host] = []
+        self.evicted: list[Member] = []
         self.ended: dict[str, str] = {}
         """Tokens that must not work, each with the reason."""
         self._said: dict[int, list[str]] = {}
         """The lines of each process."""
         fleet.on_line.append(lambda p, line: self._said.setdefault(p.pid, []).append(line))
 
-    def refusal_to_start(self, host: Host) -> str | None:
+    def refusal_to_start(self, host: Member) -> str | None:
         """Wait until a service listens, or return its last line. It may first wait for a silent
         tracker, and its successor is started soon after its end."""
         service = host.service
@@ -52,7 +55,7 @@ class Checker:
         self._soon(lambda: not service.is_alive or '"listening"' in "".join(lines), RECOVERS_S)
         return None if service.is_alive else "".join(lines[-1:])
 
-    def _last_words(self, host: Host) -> str:
+    def _last_words(self, host: Member) -> str:
         lines = [line for line in self._said.get(host.service.pid, []) if '"info"' not in line]
         return "".join(lines[-2:]).strip()
 
@@ -77,7 +80,7 @@ class Checker:
                 self._people.fail("ready", f"{host.name} works after {after}, but says {answer}")
         self._fleet.judged(f"all work after {counted or after}")
 
-    def push_arrives(self, after: str, but_for: Iterable[Host] = ()) -> None:
+    def push_arrives(self, after: str, but_for: Iterable[Member] = ()) -> None:
         for pause_s in (0.0, *PAUSES_S):
             time.sleep(pause_s)
             if (pushed := self._people.push()).code == 0:
@@ -86,19 +89,19 @@ class Checker:
             self._people.fail("push", f"the build server cannot push after {after}: {pushed.last}")
         self.have_newest(after, [host for host in self._fleet.nodes if host not in but_for])
 
-    def have_newest(self, after: str, hosts: Iterable[Host]) -> None:
+    def have_newest(self, after: str, hosts: Iterable[Member]) -> None:
         for host in (host for host in hosts if not host.stops):
             if not self._soon(lambda h=host: self._has_newest(h), RECOVERS_S):
                 text = f"{host.name} gets no new version after {after}: {self._last_words(host)}"
                 self._people.fail("member", text)
             self._fleet.judged("a member gets a new version")
 
-    def _has_newest(self, host: Host) -> bool:
+    def _has_newest(self, host: Member) -> bool:
         return self._installed.active(host.name, "app") is self._people.newest
 
     # --- outcasts --------------------------------------------------------------------------------
 
-    def is_shut_out(self, host: Host) -> None:
+    def is_shut_out(self, host: Member) -> None:
         """A machine was evicted while it ran. It is switched off afterwards."""
         self.push_arrives("an eviction", but_for=[host])
         time.sleep(TRIES_S)
@@ -140,7 +143,7 @@ class Checker:
     # --- /readyz and alerts ----------------------------------------------------------------------
 
     def _get(
-        self, host: Host, path: str, token: str = "", context: ssl.SSLContext | None = None
+        self, host: Member, path: str, token: str = "", context: ssl.SSLContext | None = None
     ) -> tuple[int, str]:
         """Ask a service from its own machine. The status is 0 if there is no answer."""
         answers, world = [(0, "the machine went off")], self._fleet.world
@@ -160,7 +163,7 @@ class Checker:
         world.start(host.machine, "curl", lambda _: asyncio.run(ask()), (), {}, world.folder).wait()
         return answers[-1]
 
-    def _get_by_tls(self, host: Host, path: str, token: str = "") -> tuple[int, str]:
+    def _get_by_tls(self, host: Member, path: str, token: str = "") -> tuple[int, str]:
         """Ask as docs/monitoring.md tells Prometheus to ask a locked fleet."""
         status, authority = self._get(host, "/api/v1/authority")
         if status != 200 or not authority:
@@ -170,10 +173,10 @@ class Checker:
         context.load_verify_locations(cadata=authority)
         return self._get(host, path, token, context)
 
-    def is_ready(self, host: Host) -> bool:
+    def is_ready(self, host: Member) -> bool:
         return self._get(host, "/readyz")[0] == 200
 
-    def ready_is_true(self, host: Host, during: str) -> None:
+    def ready_is_true(self, host: Member, during: str) -> None:
         """A process that is ready can be talked to, at least by its own clock."""
         if host.role == "node" and (self._fleet.shape.is_released or not self._people.is_locked):
             return  # such a node needs no certificate, or does not report it

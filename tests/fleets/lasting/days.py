@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 
 from tests.fleets.faults import Faults
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.lasting.scenarios import DAY_S
 
 HOP_DAYS = 2
@@ -23,7 +23,7 @@ AWAKE_S = 6.0
 class Days:
     """`time.time()` of the caller is the right time."""
 
-    def __init__(self, fleet: Fleet, faults: Faults) -> None:
+    def __init__(self, fleet: JudgedFleet, faults: Faults) -> None:
         self._fleet, self._world, self._faults = fleet, fleet.world, faults
         self._rng, self._began_s = fleet.world.generator("days"), time.time()
 

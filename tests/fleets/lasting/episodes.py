@@ -9,11 +9,12 @@ from pathlib import Path
 
 from strew.security.access import tokens
 from tests.fleets.faults import Faults, copy_folder
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.lasting.checker import Checker
 from tests.fleets.lasting.days import AWAKE_S, Days
 from tests.fleets.lasting.people import People, Token
 from tests.fleets.lasting.scenarios import DAY_S, LIFE_DAYS
+from tests.support.virtual_fleet import Member
 from tests.virtual.disks import used_bytes
 
 TOKENS_MAX = 20
@@ -25,7 +26,9 @@ WARNED_DAYS = 7
 class Episodes:
     """A step does nothing if it needs an earlier one that was left out."""
 
-    def __init__(self, fleet: Fleet, faults: Faults, people: People, checker: Checker) -> None:
+    def __init__(
+        self, fleet: JudgedFleet, faults: Faults, people: People, checker: Checker
+    ) -> None:
         self._fleet, self._faults, self._people, self._checker = fleet, faults, people, checker
         self._days = Days(fleet, faults)
         self._backups: dict[str, tuple[Path, Token | None]] = {}
@@ -231,7 +234,7 @@ class Episodes:
                 self._note_loss(host, file, saved)
         self._check_loss(f"{after}, which was put back")
 
-    def _note_loss(self, host: Host, file: str, saved: bytes) -> None:
+    def _note_loss(self, host: Member, file: str, saved: bytes) -> None:
         """docs/reference/trackers.md says that new tokens must be made if their file is lost."""
         if file == "tokens.json":
             self._people.ci = self._spare = None

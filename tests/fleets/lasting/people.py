@@ -12,10 +12,9 @@ from strew.security.key_files import new_signing_key
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
 from tests.fleets.faults import Faults
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.lasting.scenarios import DAY_S, Founding
-from tests.fleets.records import Command
-from tests.fleets.scenarios import LAPTOP
+from tests.support.virtual_fleet import LAPTOP, Command, Member
 
 STARTS_S = 2.0
 
@@ -40,7 +39,7 @@ class Token:
 class People:
     """The laptop of the fleet is its build server."""
 
-    def __init__(self, fleet: Fleet, faults: Faults, installed: Installed) -> None:
+    def __init__(self, fleet: JudgedFleet, faults: Faults, installed: Installed) -> None:
         self._fleet, self._faults, self._installed = fleet, faults, installed
         self._shape: Founding = fleet.shape
         self._numbers = itertools.count(1)
@@ -60,7 +59,7 @@ class People:
             self.publisher = json.loads(line)["publisher"]
 
     @property
-    def trackers(self) -> list[Host]:
+    def trackers(self) -> list[Member]:
         return [host for host in self._fleet.servers if host.role == "serve"]
 
     def fail(self, promise: str, text: str) -> NoReturn:
@@ -71,13 +70,13 @@ class People:
 
     # --- commands --------------------------------------------------------------------------------
 
-    def type_at(self, host: Host, *words: str) -> Command:
+    def type_at(self, host: Member, *words: str) -> Command:
         """Run a command on a tracker's machine, as the user of the tracker."""
         env = {"STREW_DATA": str(host.data), "STREW_JOIN_TOKEN": "", "STREW_SIGN_WITH": ""}
         at = {"at": [host.name]}
         return self._fleet.command(words[0], at, words, machine=host.name, env=env)
 
-    def insist(self, host: Host, *words: str) -> Command:
+    def insist(self, host: Member, *words: str) -> Command:
         """Run a command on a tracker's machine until it succeeds, as it must."""
         for pause_s in (0.0, *PAUSES_S):
             time.sleep(pause_s)
@@ -86,13 +85,13 @@ class People:
                 return command
         self.fail("owner", f"'strew {' '.join(words)}' fails on {host.name}: {command.last}")
 
-    def follow_advice(self, command: Command, host: Host) -> None:
+    def follow_advice(self, command: Command, host: Member) -> None:
         """Run the evictions that a command has asked for."""
         for event in command.events:
             if found := _EVICT.search(event.get("message") or event.get("reason") or ""):
                 self.insist(host, *found[1].split())
 
-    def new_token(self, host: Host, role: str, *flags: str) -> Token:
+    def new_token(self, host: Member, role: str, *flags: str) -> Token:
         made = self.insist(host, "token", "new", f"--role={role}", *flags).last
         return Token(made["token"], made["expires_s"])
 
@@ -135,15 +134,15 @@ class People:
     # --- machines --------------------------------------------------------------------------------
 
     @staticmethod
-    def _take_keys(host: Host) -> None:
+    def _take_keys(host: Member) -> None:
         host.env = {name: host.env[name] for name in ("HOME", "TMPDIR")}
 
-    def start(self, host: Host) -> None:
+    def start(self, host: Member) -> None:
         host.stops -= 1
         self._fleet.start_service(host)
         time.sleep(STARTS_S)
 
-    def restart(self, host: Host) -> None:
+    def restart(self, host: Member) -> None:
         self._faults.restart(host.name, 0.0)
         time.sleep(STARTS_S)
 
@@ -179,20 +178,20 @@ class People:
         self.insist(self.trackers[0], "lock")
         self.is_locked = True
 
-    def new_node(self) -> Host:
+    def new_node(self) -> Member:
         """A further machine, which is not started yet."""
         host = self._fleet.join(f"guest{next(self._numbers)}", starts=False)
         self._take_keys(host)
         return host
 
-    def let_in(self, host: Host, *flags: str) -> Token:
+    def let_in(self, host: Member, *flags: str) -> Token:
         """Start a machine with a join token."""
         token = self.new_token(self.trackers[0], "join", *flags)
         host.env["STREW_JOIN_TOKEN"] = token.text
         self.start(host)
         return token
 
-    def retire(self, host: Host) -> None:
+    def retire(self, host: Member) -> None:
         self._faults.stop(host)
         self._fleet.retire(host.name)
         for tracker in self.trackers:

@@ -4,7 +4,8 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tests.fleets.scenarios import Scenario, Shape, Step
+from tests.fleets.scenarios import Scenario, Step
+from tests.support.virtual_fleet import Shape
 
 HOUR_S = 3600
 DAY_S = 24 * HOUR_S

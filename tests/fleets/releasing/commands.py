@@ -16,8 +16,7 @@ from typing import Any
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import Content
-from tests.fleets.fleet import COMMAND_MAX_S, Fleet
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.judge import SETTLES_S, Judge, was_cut
 from tests.fleets.releasing.machines import NOTICED_S, Machines
@@ -31,7 +30,7 @@ from tests.fleets.releasing.model import (
     State,
     courses,
 )
-from tests.fleets.scenarios import LAPTOP
+from tests.support.virtual_fleet import COMMAND_MAX_S, LAPTOP, Command
 
 GUIDE = Path(__file__).parents[3] / "docs" / "run.md"
 
@@ -77,7 +76,7 @@ def _has_paused(command: Command) -> bool:
 class Commands:
     def __init__(
         self,
-        fleet: Fleet,
+        fleet: JudgedFleet,
         installed: Installed,
         hooks: Hooks,
         judge: Judge,
@@ -339,9 +338,7 @@ class Commands:
             fleet.log(f"{LAPTOP} {line.kind}: {text.strip()}")
             given["text"] += text
 
-        env = {name: value for name, value in laptop.env.items() if value}
-        env["STREW_AT"] = fleet.addresses(given["at"])
-        process = fleet.world.start_strew(laptop.machine, line.words, env, fleet.world.folder)
+        process = laptop.spawn(*line.words, STREW_AT=fleet.addresses(given["at"]))
         process.command, process.stdout.on_line, process.stderr.on_line = command, on_line, on_line
         for listener in fleet.on_start:
             listener(laptop, process)

@@ -8,7 +8,8 @@ from typing import Any
 from tests.fleets.releasing.running import Releasing
 from tests.fleets.releasing.scenarios import FOLLOWS_CURRENT, draw_scenario
 from tests.fleets.running import run_scenario
-from tests.fleets.scenarios import Scenario, Shape, Step
+from tests.fleets.scenarios import Scenario, Step
+from tests.support.virtual_fleet import Shape
 
 
 def step(kind: str, **given: Any) -> Step:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.records import HookRun
 from tests.fleets.releasing.model import Build, Conditions
 from tests.fleets.releasing.scenarios import IMPATIENT
@@ -33,7 +33,7 @@ class Run:
 
 
 class Hooks:
-    def __init__(self, fleet: Fleet, installed: Installed, conditions: Conditions) -> None:
+    def __init__(self, fleet: JudgedFleet, installed: Installed, conditions: Conditions) -> None:
         self._fleet, self._installed, self._conditions = fleet, installed, conditions
         self._rng = fleet.world.generator("hooks")
         self.runs: list[Run] = []

@@ -12,11 +12,11 @@ from itertools import pairwise
 from typing import Any
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.fleet import Fleet
-from tests.fleets.records import Command
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.releasing.hooks import SLOW_S, Hooks
 from tests.fleets.releasing.keeping import Kept
 from tests.fleets.releasing.model import ABORTED, Build, Conditions, Course, Result, State, courses
+from tests.support.virtual_fleet import Command
 
 QUIET_S = 0.5
 """A fleet is at rest if no hook has run and no link has changed for this long."""
@@ -41,7 +41,7 @@ def result_of(command: Command) -> dict[str, Any]:
 
 class Judge:
     def __init__(
-        self, fleet: Fleet, installed: Installed, hooks: Hooks, conditions: Conditions
+        self, fleet: JudgedFleet, installed: Installed, hooks: Hooks, conditions: Conditions
     ) -> None:
         self._fleet, self._installed, self._hooks = fleet, installed, hooks
         self._conditions, self._kept = conditions, Kept(fleet, installed, hooks, conditions)

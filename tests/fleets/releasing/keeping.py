@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.views_asking import Asking
-from tests.fleets.fleet import Fleet
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.releasing.hooks import Hooks
 from tests.fleets.releasing.model import Build, Conditions, Course, Machine, State
 
@@ -14,7 +14,7 @@ PROTECTED_MAX = 5
 
 class Kept:
     def __init__(
-        self, fleet: Fleet, installed: Installed, hooks: Hooks, conditions: Conditions
+        self, fleet: JudgedFleet, installed: Installed, hooks: Hooks, conditions: Conditions
     ) -> None:
         self._hooks = hooks
         self._fleet, self._installed, self._conditions = fleet, installed, conditions

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.faults import Faults, copy_folder
-from tests.fleets.fleet import Fleet, Host
+from tests.fleets.fleet import JudgedFleet
 from tests.fleets.releasing.judge import SETTLES_S, Judge
 from tests.fleets.releasing.model import Conditions, Course, Machine
+from tests.support.virtual_fleet import Member
 
 NOTICED_S = {True: 6.0, False: 95.0}
 """After this time the others know that a machine is away, by whether it has stopped in order."""
@@ -26,7 +27,7 @@ RETRIES_S = 330.0
 """A node retries a failed transfer every five minutes at the latest."""
 
 
-def described(host: Host) -> Machine:
+def described(host: Member) -> Machine:
     is_canary = "wave=canary" in host.settings.get("label", ())
     follow, keep = host.settings["follow"], host.settings.get("keep", 0)
     return Machine(host.name, host.layout == "flat", follow, is_canary, keep, host.is_ephemeral)
@@ -34,7 +35,7 @@ def described(host: Host) -> Machine:
 
 class Machines(Faults):
     def __init__(
-        self, fleet: Fleet, installed: Installed, judge: Judge, conditions: Conditions
+        self, fleet: JudgedFleet, installed: Installed, judge: Judge, conditions: Conditions
     ) -> None:
         super().__init__(fleet, installed)
         self._judge, self._machines = judge, conditions.machines

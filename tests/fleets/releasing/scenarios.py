@@ -3,7 +3,8 @@
 import random
 from typing import Any
 
-from tests.fleets.scenarios import Scenario, Shape, Step
+from tests.fleets.scenarios import Scenario, Step
+from tests.support.virtual_fleet import Shape
 
 FLAT = {"layout": "flat", "follow": ["app:*"]}
 FOLLOWS_CURRENT = {"layout": "flat", "follow": ["app:current"]}

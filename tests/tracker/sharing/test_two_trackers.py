@@ -8,15 +8,14 @@ from functools import partial
 import pytest
 
 from strew.api.client import snapshots
-from tests.fleets.fleet import Fleet
-from tests.fleets.scenarios import Shape
+from tests.support.virtual_fleet import Shape, VirtualFleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 BOTH = ("tracker1", "tracker2")
 
 
-class Pair(Fleet):
+class Pair(VirtualFleet):
     """Each of the two nodes prefers another tracker. The hook of node2 fails for the tag `bad`."""
 
     def __init__(self, world, join=("10.1.0.2:7300", "10.1.0.1:7300")):
