@@ -116,7 +116,7 @@ def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 @pytest.fixture
 def plain_http(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The clients in this process use no TLS, as if each server had proved to be a released one."""
+    """The clients in this process use no TLS, so that a test can answer or read their requests."""
     from strew.api.client.negotiating import Channel, Negotiator
 
     async def plain(*_: object) -> Channel:

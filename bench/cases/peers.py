@@ -29,8 +29,6 @@ from strew.net.links.handshake import Handshake
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
-    MUST_ENCRYPT,
-    PAYLOAD_ENCRYPTED,
     RUN_CHUNKS_MAX,
     SLICE_BYTES_MAX,
     TYPE_CHUNK,
@@ -147,7 +145,7 @@ class EncryptedFrames(Frames):
 
 
 class Link:
-    """Both connections to a node, encrypted as in a new fleet. `on_message` is called in a thread
+    """Both connections to a node, encrypted as in a fleet. `on_message` is called in a thread
     with each message."""
 
     def __init__(self, port: int, on_message: Callable[[Wire], None]) -> None:
@@ -155,7 +153,7 @@ class Link:
         self.node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
         self._control, control = self._dial(port, "control")
         connection, data = self._dial(port, "data")
-        assert data.peer is not None and data.peer.payload == PAYLOAD_ENCRYPTED
+        assert data.peer is not None
         keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
         self.data = EncryptedFrames(socket.socket(fileno=connection.detach()), keys)
         self._using_tls = threading.Lock()
@@ -167,9 +165,7 @@ class Link:
         connection = keyring.client.wrap_socket(connect(port), server_hostname=keyring.server_name)
         me = (PROTOCOL_VERSION, self.node, self._epoch, self._session)
         nonce = secrets.token_bytes(32)
-        hello = Hello(
-            *me, channel, 0, "", nonce, encryption=MUST_ENCRYPT, payload=PAYLOAD_ENCRYPTED
-        )
+        hello = Hello(*me, channel, 0, "", nonce)
         handshake = Handshake(KEY, hello)
         connection.sendall(handshake.start())
         while not handshake.done:

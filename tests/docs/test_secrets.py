@@ -36,7 +36,6 @@ KINDS = {
 
 OTHER_MODES = (
     r"\bstrict\b|shared-key|\bprofile lab\b|--profile\b|publish-token|signed-requests|--new-key"
-    r"|strew encrypt"
 )
 
 ELSEWHERE = re.compile(

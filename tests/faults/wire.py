@@ -1,7 +1,7 @@
 """A peer of the wire that keeps no rule: it proves the fleet's key, and then says what it likes.
 
-It uses strew's own handshake and frames, so that it is let in, and nothing else of a node: no
-store, no swarm, no port. Who uses it decides each byte that leaves.
+It uses strew's own TLS, handshake and frames, so that it is let in, and nothing else of a node:
+no store, no swarm, no port. Who uses it decides each byte that leaves.
 """
 
 from __future__ import annotations
@@ -11,10 +11,14 @@ import contextlib
 import secrets
 from collections.abc import Awaitable, Callable
 
-from strew.errors import StrewError
+from strew.errors import ProtocolError, StrewError
 from strew.fleet_key import FleetKey
+from strew.net.encryption.secured import SecuredTransport
+from strew.net.encryption.slice_cipher import TAG_BYTES, SliceDecryptor, SliceEncryptor
 from strew.net.links.handshake import Handshake
+from strew.net.links.handshaking import HandshakeProtocol
 from strew.protocol.codec import (
+    CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
     TYPE_CHUNK,
     ChunkHeader,
@@ -23,8 +27,10 @@ from strew.protocol.codec import (
     decode,
     encode,
     pack_chunk_header,
+    unpack_chunk_header,
 )
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId, Wire
+from strew.security.certificates.keyring import Keyring
 
 READ_BYTES = 1 << 16
 
@@ -32,21 +38,50 @@ WITHIN_S = 5.0
 """For a handshake with a process of this machine."""
 
 
+class _AnyFrames(SliceEncryptor):
+    """Also encrypts a header that cannot be read."""
+
+    def _encrypt_header(self) -> bytes:
+        try:
+            unpack_chunk_header(self._head)
+        except ProtocolError:
+            head, self._head = self._head, b""
+            return self._whole.encrypt(self._header_nonce(), head, None)
+        return super()._encrypt_header()
+
+
 class Connection:
     """One proven connection: its streams, and what came behind the last proof."""
 
-    def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, hello: Hello, rest: bytes
-    ) -> None:
-        self.reader = reader
-        self.writer = writer
-        self.hello = hello
-        self.rest = rest
+    def __init__(self, hello: Hello, secured: asyncio.Transport, rest: bytes) -> None:
+        assert isinstance(secured, SecuredTransport) and secured.payload_secrets is not None
+        self.hello, self.rest, self._secrets = hello, rest, secured.payload_secrets
+        self.reader = asyncio.StreamReader()
+        self._encryptor: SliceEncryptor | None = None
+        transport: asyncio.Transport = secured
+        if hello.channel == "data":
+            self.reader.feed_data(secured.leave())
+            transport, self._encryptor = secured.raw, _AnyFrames(self._secrets.sending)
+        protocol = asyncio.StreamReaderProtocol(self.reader)
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        loop = asyncio.get_running_loop()
+        self.writer = asyncio.StreamWriter(transport, protocol, self.reader, loop)
+        transport.resume_reading()
 
     def write(self, data: bytes) -> None:
         """Any bytes at all."""
+        if self._encryptor is not None:
+            out = memoryview(bytearray(2 * len(data) + 1024))
+            data = bytes(out[: self._encryptor.encrypt(memoryview(data), out)])
         if not self.writer.is_closing():
             self.writer.write(data)
+
+    async def first_header(self) -> ChunkHeader:
+        """The header of the first frame of a data connection."""
+        encrypted = await self.reader.readexactly(CHUNK_HEADER_BYTES + TAG_BYTES)
+        plain = SliceDecryptor(self._secrets.receiving).decrypt_header(encrypted)
+        return unpack_chunk_header(plain)
 
     async def ends(self, within_s: float) -> None:
         """Read until the other side hangs up; TimeoutError if it does not."""
@@ -99,7 +134,7 @@ class WirePeer:
     def __init__(self, key: FleetKey, linked: Callable[[Link], Awaitable[None]]) -> None:
         self.id = PeerId(secrets.token_hex(16))
         self.port = 0
-        self._key = key
+        self._key, self._keyring = key, Keyring(key)
         self._linked = linked
         self._epoch = secrets.token_hex(8)
         self._halves: dict[tuple[str, str], Connection] = {}
@@ -107,7 +142,7 @@ class WirePeer:
         self._server: asyncio.Server | None = None
 
     async def listen(self, host: str = "127.0.0.1") -> None:
-        self._server = await asyncio.start_server(self._called, host, 0)
+        self._server = await asyncio.get_running_loop().create_server(self._called, host, 0)
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
@@ -144,34 +179,44 @@ class WirePeer:
 
     async def dial_one(self, host: str, port: int, session: str, channel: str) -> Connection:
         """One connection of a link, proven."""
-        reader, writer = await asyncio.open_connection(host, port)
+        loop = asyncio.get_running_loop()
+        proven: asyncio.Future[Connection] = loop.create_future()
+
+        def established(hello: Hello, transport: asyncio.Transport, rest: bytes, _: bool) -> None:
+            if proven.done():
+                transport.abort()
+            else:
+                proven.set_result(Connection(hello, transport, rest))
+
+        def failed(error: StrewError) -> None:
+            if not proven.done():
+                proven.set_exception(error)
+
         handshake = Handshake(self._key, self.hello(session, channel))
-        writer.write(handshake.start())
-        return await self._prove(handshake, reader, writer)
+        secured = SecuredTransport(
+            self._keyring.client,
+            HandshakeProtocol(handshake, True, established, failed),
+            server_side=False,
+            server_name=self._keyring.server_name,
+            shared=self._keyring.all_derived,
+        )
+        await loop.create_connection(lambda: secured, host, port)
+        return await proven
 
-    async def _prove(
-        self, handshake: Handshake, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> Connection:
-        while not handshake.done:
-            data = await reader.read(READ_BYTES)
-            if not data:
-                writer.close()
-                raise ConnectionResetError("hung up before the handshake ended")
-            writer.write(handshake.feed(data))
-        assert handshake.peer is not None
-        return Connection(reader, writer, handshake.peer, handshake.rest)
+    def _called(self) -> SecuredTransport:
+        mine, context = self.hello("", "control"), self._keyring.server
+        answer = Handshake(
+            self._key, mine, lambda theirs: self.hello(theirs.session, theirs.channel)
+        )
+        assert context is not None
+        protocol = HandshakeProtocol(answer, False, self._proven, lambda error: None)
+        return SecuredTransport(context, protocol, server_side=True)
 
-    async def _called(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError, StrewError, TimeoutError):
-            mine = self.hello("", "control")
-            answer = Handshake(
-                self._key, mine, lambda theirs: self.hello(theirs.session, theirs.channel)
-            )
-            connection = await self._prove(answer, reader, writer)
-            key = (connection.hello.node, connection.hello.session)
-            other = self._halves.pop(key, None)
-            if other is None:
-                self._halves[key] = connection
-                return
-            ends = {end.hello.channel: end for end in (connection, other)}
-            self.spawn(self._linked(Link(ends["control"], ends["data"])))
+    def _proven(self, hello: Hello, transport: asyncio.Transport, rest: bytes, _: bool) -> None:
+        connection, key = Connection(hello, transport, rest), (hello.node, hello.session)
+        other = self._halves.pop(key, None)
+        if other is None:
+            self._halves[key] = connection
+            return
+        ends = {end.hello.channel: end for end in (connection, other)}
+        self.spawn(self._linked(Link(ends["control"], ends["data"])))

@@ -230,11 +230,11 @@ class OriginProcess(Process):
         return dict(self._service.handlers)
 
     def admits(self, publication: Publication) -> bool:
-        """Whether to keep a record and pass it on. One that encrypts or locks takes effect."""
+        """Whether to keep a record and pass it on. One that locks the fleet takes effect."""
         protection = self.protection
         if protection.is_false_lock(publication):
             return False
-        is_trusted = protection.needs_no_trust(publication) or self._name_events.admits(publication)
+        is_trusted = self._name_events.admits(publication)
         protection.on_record(publication, is_trusted=is_trusted)
         return is_trusted
 

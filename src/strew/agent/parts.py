@@ -83,7 +83,7 @@ class Core:
         if protection.hand_made is not None:
             peer = protection.hand_made.certified.peer_id()
         self.peer = peer or PeerId(secrets.token_hex(16))
-        self.clients = Clients(key, protection.for_clients, signed_only=settings.signed_requests)
+        self.clients = Clients(key, protection.for_clients)
         self.metrics = AgentMetrics()
         self.trusting.on_refusal = self.metrics.name_refused
         self.driver = Driver(asyncio.get_running_loop())

@@ -187,7 +187,7 @@ class Process:
 
         follow()
         self.protection.on_change.append(follow)
-        gate.upcoming, gate.takes_tls = self.swarms.upcoming, self.protection.negotiates
+        gate.upcoming = self.swarms.upcoming
 
     def _peer_handlers(self, gate: Gate) -> dict[str, Handler]:
         """Build the handlers that every process has."""

@@ -39,7 +39,6 @@ EXAMPLES: dict[str, str] = {
     "csi": "sudo strew csi --allow 'shop=model:*'",
     "demo": "strew demo --nodes 16",
     "doctor": "strew doctor --join 10.0.0.1",
-    "encrypt": "strew encrypt",
     "evict": "strew evict web4 --dry-run",
     "forget": "strew forget web7",
     "gc": "strew gc --dry-run",

@@ -76,7 +76,6 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("access", "list the machines, tokens and keys that can get in"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
-        Command("encrypt", "have an upgraded fleet encrypt its links"),
         Command("lock", "lock a running fleet, so that each machine must prove who it is"),
         Command("forget", "stop counting a retired machine as away"),
         Command("evict", "remove a machine from the fleet for good"),

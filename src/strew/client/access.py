@@ -198,10 +198,9 @@ class Access:
         """Clients for any machines. Raises ConfigurationError if certificates are missing. A token
         is never sent as it is, because these machines may be of another fleet."""
         settings = self.settings
-        signed_only = settings.signed_requests or self.key is None
         token = settings.token if self.key is None else None
         tls = tls_for(settings, self.key, settings.token or "", *settings.at)
-        return Clients(self.key, tls, signed_only=signed_only, token=token or "")
+        return Clients(self.key, tls, token=token or "")
 
     @asynccontextmanager
     async def clients(self) -> AsyncIterator[Clients]:

@@ -87,7 +87,6 @@ async def connected(
                 key,
                 settings.token or "",
                 tls=tls,
-                signed_only=settings.signed_requests,
             )
             for address in addresses
         ]
@@ -161,7 +160,6 @@ async def connected_to(
             key,
             token,
             tls=security.for_named if security is not None else None,
-            signed_only=settings.signed_requests,
         )
 
 
@@ -170,16 +168,14 @@ async def connected_by_token(
     settings: Settings, address: Address, token: str = ""
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address` that authenticates with a token, or joins with one."""
-    witness = _known_key(settings, address) if token else None
+    key = _known_key(settings, address) if token else None
     async with _session() as session:
         yield NodeClient(
             session,
             address,
             None,
             token,
-            tls=_tls(settings, witness, token, address),
-            signed_only=settings.signed_requests,
-            witness=witness,
+            tls=_tls(settings, key, token, address),
         )
 
 

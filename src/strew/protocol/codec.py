@@ -149,24 +149,12 @@ class ChunkHeader(NamedTuple):
         return range(self.chunk, self.chunk + 1 + self.further)
 
 
-CAN_ENCRYPT, MUST_ENCRYPT = 1, 2
-"""What a HELLO says about encryption. A plain link is refused if both sides can encrypt, and one
-must."""
-
-
-PAYLOAD_IN_TLS, PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN = 0, 1, 2
-"""The values of `Hello.payload`."""
-
-
 class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The first message of each side. Its exact bytes are part of both proofs.
 
     `session` pairs the control and the data connection of one dial; `epoch` is new at each start of
-    the process; `port` is where the sender listens, 0 if nowhere. `signed_http`: whether its HTTP
-    API accepts signed requests, as all releases after 0.1.0 do. `takes_runs`: whether it takes runs
-    outside streams. `encryption`: 0 if it has no TLS beside plain connections, as released
-    versions, else CAN_ENCRYPT or MUST_ENCRYPT. `payload`: the cheapest form that it accepts for the
-    frames of a data connection with TLS; the lower number of the two sides holds.
+    the process; `port` is where the sender listens, 0 if nowhere. If both sides of a data
+    connection with TLS say `takes_plain_payload`, its frames are not encrypted.
     """
 
     version: int
@@ -177,10 +165,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     port: int
     zone: ZoneText
     nonce: bytes
-    signed_http: bool = False
-    takes_runs: bool = False
-    encryption: int = 0
-    payload: int = PAYLOAD_IN_TLS
+    takes_plain_payload: bool = False
 
 
 _HELLO = msgspec.msgpack.Decoder(Hello)

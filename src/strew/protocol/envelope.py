@@ -33,7 +33,6 @@ from strew.protocol.records import (
     ID_DIGITS,
     Action,
     Author,
-    Encryption,
     Eviction,
     FleetRecord,
     Forgetting,
@@ -68,7 +67,6 @@ _REFERENCES: Final[dict[type, str]] = {
     Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
     Eviction: EVICTED_NAME + ":{}",
-    Encryption: FLEET_NAME + ":encrypted",
     Lock: FLEET_NAME + ":locked-{}",
     Issuing: FLEET_NAME + ":issuer-{}",
     Forgetting: _FORGOTTEN_NAME + ":{}",
@@ -199,8 +197,6 @@ def _decoded(envelope: Publication) -> FleetRecord:
         return Eviction(peer, text == _FOR_GOOD)
     if (key := subject_in(Lock, reference)) is not None:
         return Lock(key, _endorsement_in(text))
-    if reference == reference_for(Encryption):
-        return Encryption()
     peer, at = subject_in(Issuing, reference), _ADDRESS.fullmatch(text)
     if peer is not None and at and int(at[2]) < 1 << 16:
         return Issuing(peer, Address(at[1], int(at[2])))
@@ -328,8 +324,6 @@ def _encoded(record: FleetRecord) -> tuple[str, str]:
             return reference_for(Revocation, token), text
         case Eviction(peer, for_good):
             return reference_for(Eviction, peer), _FOR_GOOD if for_good else ""
-        case Encryption():
-            return reference_for(Encryption), ""
         case Lock(key, endorsement):
             return reference_for(Lock, key), base64.b32encode(endorsement).decode()
         case Issuing(peer, address):

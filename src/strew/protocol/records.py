@@ -103,11 +103,6 @@ class Eviction(msgspec.Struct, frozen=True):
     for_good: bool = False
 
 
-class Encryption(msgspec.Struct, frozen=True):
-    """The fleet has left the state clear; see strew.agent.trust.protection. The record counts
-    whoever has signed it."""
-
-
 class Lock(msgspec.Struct, frozen=True):
     """The fleet is locked by the tracker with this public `key`, in hex. `endorsement` is the
     authority's signature of the record's reference.
@@ -137,7 +132,8 @@ class Forgetting(msgspec.Struct, frozen=True):
 
 
 class Unknown(msgspec.Struct, frozen=True):
-    """A record of a later version, or a damaged one. It is kept and relayed, and has no effect."""
+    """A record of an unknown kind, such as `strew.fleet:encrypted`, or a damaged one. It is kept
+    and relayed, and has no effect."""
 
     reference: str
     text: str = ""
@@ -150,7 +146,6 @@ FleetRecord = (
     | Page
     | Revocation
     | Eviction
-    | Encryption
     | Lock
     | Issuing
     | Forgetting

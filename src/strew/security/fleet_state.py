@@ -14,7 +14,7 @@ from strew.security.certificates.keyring import FleetState
 from strew.store.system.posix import disk_error, write_whole
 
 STATE_FILE = "fleet.state"
-"""The file with the state, as one word. The data folders of released versions do not have it."""
+"""The file with the state, as one word. A folder without it is encrypted."""
 
 TOKENS_FILE = "tokens.json"
 """See strew.security.vault."""
@@ -39,7 +39,7 @@ def state_in(folder: Path) -> FleetState:
         raise ConfigurationError(
             f"{str(folder / STATE_FILE)!r} is damaged", hint="write 'encrypted' or 'locked' into it"
         )
-    return "clear" if word is None else "encrypted"
+    return "encrypted"
 
 
 def keep_state(folder: Path, state: FleetState) -> None:

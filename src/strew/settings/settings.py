@@ -281,13 +281,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "signed-requests",
             parse_yes_or_no,
-            "in a fleet that is not locked, refuse and never send bearer tokens that can change "
-            "something",
+            "in a fleet that is not locked, refuse bearer tokens that can change something",
             default="no",
             unit="yes|no",
-            raising="nobody can use a token copied from the network; shuts out strew 0.1.0, and "
-            "programs that send such tokens",
-            lowering="strew 0.1.0 and curl can publish and take part; others can copy their tokens",
+            raising="nobody can use a token copied from the network; shuts out programs that "
+            "send such tokens",
+            lowering="curl can publish and take part; others can copy its tokens",
         ),
     ]
     plain_payload: Annotated[

@@ -7,21 +7,20 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import aiohttp
 import pytest
 
 from strew.api.client.client import NodeClient
 from strew.content.reference import Address
-from strew.errors import DeniedError, ProtocolError
+from strew.errors import ProtocolError
 from tests.agent.artifacts.test_fetches import KEY
-from tests.security.access.test_routes import OTHER_KEY, process
+from tests.security.access.test_routes import process
 
 MANIFEST_ID = "blake3:" + "0" * 64
 
 
 @asynccontextmanager
 async def changing(to: Address, copy: bytearray) -> AsyncIterator[Address]:
-    """Somebody in between, who makes a server of today look like strew 0.1.0, and reads along."""
+    """Somebody in between, such as a proxy, who drops the nonce of a server and reads along."""
 
     async def pass_on(
         reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, asks: bool
@@ -43,56 +42,24 @@ async def changing(to: Address, copy: bytearray) -> AsyncIterator[Address]:
         yield Address("127.0.0.1", server.sockets[0].getsockname()[1])
 
 
-async def test_nobody_in_between_gets_a_token_by_playing_an_old_server(tmp_path: Path) -> None:
-    copy = bytearray()
-    async with process(tmp_path, is_tracker=True) as on, changing(on.address, copy) as between:
-        client = NodeClient(on.session, between, KEY)
-        await client.names()
-        with pytest.raises(DeniedError, match="changes its answers"):
-            await client.fetch(MANIFEST_ID)
-    assert KEY.viewer_token().encode() in copy
-    for token in (KEY.node_token(), KEY.publish_token()):
-        assert token.encode() not in copy
-
-
 @pytest.mark.guard("No downgrade")
-@pytest.mark.virtual
-async def test_who_proves_nothing_gets_no_token(tmp_path: Path) -> None:
-    """Neither the process of another fleet, nor a server that is none of strew's."""
-    copy = bytearray()
-    async with process(tmp_path, is_tracker=True) as on, changing(on.address, copy) as between:
-        with pytest.raises(DeniedError, match="fleet key"):
-            await NodeClient(on.session, between, OTHER_KEY).fetch(MANIFEST_ID)
-
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        copy.extend(await reader.read(65536))
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-
-    server = await asyncio.start_server(talk, "127.0.0.1", 0)
-    async with server, aiohttp.ClientSession() as session:
-        address = Address("127.0.0.1", server.sockets[0].getsockname()[1])
-        with pytest.raises(ProtocolError, match="does not prove"):
-            await NodeClient(session, address, KEY).fetch(MANIFEST_ID)
-    assert b"Bearer" not in copy
-
-
-async def test_a_token_alone_cannot_tell_old_servers_from_others(tmp_path: Path) -> None:
-    """The limit that SECURITY.md names. A pin, a fleet key or `signed_only` lifts it."""
+async def test_a_server_that_names_no_nonce_gets_no_token(tmp_path: Path) -> None:
     copy = bytearray()
     async with process(tmp_path, is_tracker=True) as on, changing(on.address, copy) as between:
         assert on.guard.vault is not None
         pinned = on.guard.vault.make("admin")[1]
-        with pytest.raises(DeniedError):
-            await NodeClient(on.session, between, None, pinned).tokens()
-        assert pinned.encode() not in copy
-        on.guard.vault.pin = b""  # as in earlier releases
-        token = on.guard.vault.make("admin")[1]
-        for more in ({"witness": KEY}, {"signed_only": True}):
-            with pytest.raises(DeniedError):
-                await NodeClient(on.session, between, None, token, **more).tokens()
+        on.guard.vault.pin = b""
+        unpinned = on.guard.vault.make("admin")[1]
+        client = NodeClient(on.session, between, KEY)
+        await client.names()
+        with pytest.raises(ProtocolError, match="takes no signed requests"):
+            await client.fetch(MANIFEST_ID)
+        for token in (pinned, unpinned):
+            with pytest.raises(ProtocolError, match="takes no signed requests"):
+                await NodeClient(on.session, between, None, token).tokens()
+    assert KEY.viewer_token().encode() in copy
+    for token in (KEY.node_token(), KEY.publish_token(), pinned, unpinned):
         assert token.encode() not in copy
-        assert await NodeClient(on.session, between, None, token).tokens()
-        assert token.encode() in copy
 
 
 async def test_a_server_that_was_started_again_gives_another_nonce(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
@@ -15,23 +15,20 @@ from cryptography import x509
 from strew.api.client.client import NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
-from strew.errors import DeniedError, StrewError, UnavailableError
+from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.net.encryption.secured import FIRST_BYTE
 from strew.net.ports.port import DIAL_S
 from strew.protocol.messages import PeerId
 from strew.security.certificates import derived
 from strew.security.certificates.authority import pin_of_authority
-from strew.security.certificates.keyring import FleetState, Keyring
+from strew.security.certificates.keyring import Keyring
 from tests.net.ends import HIGH, KEY, LOW, OTHER_KEY, Station, pass_on, until
-
-RELEASED = None
-"""In place of a state: a port without TLS."""
 
 
 @contextlib.asynccontextmanager
 async def station(
-    name: PeerId, state: FleetState | None, key: FleetKey = KEY
+    name: PeerId, key: FleetKey = KEY, *, has_tls: bool = True
 ) -> AsyncIterator[Station]:
     """A port whose HTTP says whether the request had TLS."""
 
@@ -41,7 +38,7 @@ async def station(
 
     asked: list[bool] = []
     server = web.Server(answer)
-    made = Station(name, key=key, keyring=state and Keyring(key, state))
+    made = Station(name, key=key, keyring=Keyring(key) if has_tls else None)
     made.asked = asked
     try:
         yield await made.listen(server)
@@ -51,8 +48,8 @@ async def station(
 
 
 @contextlib.asynccontextmanager
-async def without_tls(port: int, change: Callable[[bytes], bytes]) -> AsyncIterator[int]:
-    """A relay that answers TLS as a released version does, and may `change` other traffic."""
+async def without_tls(port: int) -> AsyncIterator[int]:
+    """A relay that answers TLS as a plain web server does, and passes other traffic on."""
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         first = await reader.read(1 << 16)
@@ -61,18 +58,11 @@ async def without_tls(port: int, change: Callable[[bytes], bytes]) -> AsyncItera
             writer.close()
             return
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
-        far_writer.write(change(first))
-        await asyncio.gather(
-            pass_on(reader, far_writer, change), pass_on(far_reader, writer, change)
-        )
+        far_writer.write(first)
+        await asyncio.gather(pass_on(reader, far_writer), pass_on(far_reader, writer))
 
     async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
         yield server.sockets[0].getsockname()[1]
-
-
-def as_released(data: bytes) -> bytes:
-    """Makes a Hello say that its sender cannot encrypt."""
-    return data.replace(b"\xc3\xc2\x02", b"\xc3\xc2\x00")
 
 
 async def greet(port: int, keyring: Keyring) -> None:
@@ -91,58 +81,41 @@ def test_a_derived_certificate_is_valid_and_the_same_on_all_machines(derive) -> 
         assert own.pin == pin_of_authority(certificate) != derive(OTHER_KEY).pin
 
 
-@pytest.mark.parametrize("listener", [RELEASED, "clear", "encrypted"])
-@pytest.mark.parametrize("dialler", [RELEASED, "clear", "encrypted"])
-async def test_a_link_has_tls_if_both_can_and_one_must(
-    dialler: FleetState | None, listener: FleetState | None
-) -> None:
-    async with station(LOW, dialler) as low, station(HIGH, listener) as high:
+@pytest.mark.parametrize("has_tls", [True, False])
+async def test_a_link_has_tls_if_its_ports_have(has_tls: bool) -> None:
+    async with station(LOW, has_tls=has_tls) as low, station(HIGH, has_tls=has_tls) as high:
         await low.dial(high)
         await until(lambda: high.port.links)
-        states = {dialler, listener}
-        expected = RELEASED not in states and "encrypted" in states
-        assert low.link.is_secured == high.link.is_secured == expected
-
-
-async def test_a_plain_link_is_replaced_when_one_side_begins_to_encrypt() -> None:
-    async with station(LOW, "clear") as low, station(HIGH, "clear") as high:
-        await low.dial(high)
-        await until(lambda: high.port.links)
-        high.port.keyring.move_to("encrypted")
-        high.port.replace_links()
-        await until(lambda: any(link.is_secured for link in low.port.links.values()))
+        assert low.link.is_secured == high.link.is_secured == has_tls
 
 
 @pytest.mark.guard("No downgrade")
-@pytest.mark.parametrize("change", [bytes, as_released])
-async def test_nobody_on_the_way_makes_a_link_or_a_request_plain(
-    change: Callable[[bytes], bytes],
-) -> None:
-    error = UnavailableError if change is bytes else DeniedError
+async def test_a_port_with_tls_takes_no_plain_link() -> None:
+    async with station(LOW, has_tls=False) as low, station(HIGH) as high:
+        with pytest.raises(UnavailableError, match="closed the connection"):
+            await low.dial(high)
+        assert not (low.owner.up or high.owner.up)
+
+
+@pytest.mark.guard("No downgrade")
+async def test_nobody_on_the_way_makes_a_link_or_a_request_plain() -> None:
     async with (
-        station(LOW, "encrypted") as low,
-        station(HIGH, "encrypted") as high,
-        without_tls(high.port.port, change) as port,
+        station(LOW) as low,
+        station(HIGH, has_tls=False) as high,
+        without_tls(high.port.port) as port,
     ):
-        with pytest.raises(StrewError):
+        with pytest.raises(DeniedError, match="does not use TLS"):
             await low.port.dial("127.0.0.1", port)
-        with pytest.raises(error):
+        with pytest.raises(ProtocolError, match="has no TLS"):
             await greet(port, Keyring(KEY))
+        for keyring in (Keyring(None, pin=bytes(16)), Keyring(KEY, "locked")):
+            with pytest.raises(DeniedError):
+                await greet(port, keyring)
         assert not (low.owner.up or high.owner.up or high.asked)
 
 
-async def test_a_request_is_plain_only_to_a_proven_release_and_never_with_a_pin_alone() -> None:
-    async with station(LOW, RELEASED) as old, station(HIGH, "clear") as new:
-        for each in (old, new):
-            await greet(each.port.port, Keyring(KEY))
-        for keyring in (Keyring(None, pin=bytes(16)), Keyring(KEY, "locked")):
-            with pytest.raises(DeniedError):
-                await greet(old.port.port, keyring)
-        assert (old.asked, new.asked) == ([False], [True])
-
-
 async def test_another_fleet_key_is_named_as_the_cause() -> None:
-    async with station(LOW, "encrypted") as low, station(HIGH, "encrypted", OTHER_KEY) as high:
+    async with station(LOW) as low, station(HIGH, OTHER_KEY) as high:
         with pytest.raises(DeniedError, match="different fleet key"):
             await low.dial(high)
         with pytest.raises(DeniedError, match="different fleet key"):
@@ -162,8 +135,8 @@ async def test_a_dial_goes_on_while_a_busy_peer_does_its_handshakes() -> None:
         await asyncio.gather(copy(reader, onward, 0), copy(answers, writer, 0.8 * DIAL_S))
 
     async with (
-        station(LOW, "encrypted") as low,
-        station(HIGH, "encrypted") as high,
+        station(LOW) as low,
+        station(HIGH) as high,
         await asyncio.start_server(relay, "127.0.0.1", 0) as server,
     ):
         assert (await low.port.dial(*server.sockets[0].getsockname())).is_secured

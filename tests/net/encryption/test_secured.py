@@ -409,20 +409,12 @@ async def test_closing_sends_all_data_and_close_notify(pair: Pair) -> None:
     assert other.ended == [None] and one.ended == [None]
 
 
-async def test_bytes_changed_on_the_way_end_the_connection(pair: Pair) -> None:
+async def test_bytes_changed_on_the_way_end_the_connection(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     _, other, a, b = pair
-    a.divert(lambda data: b.feed(data[:-1] + bytes([data[-1] ^ 1])))
+    feed = b.feed
+    monkeypatch.setattr(b, "feed", lambda data: feed(bytes(data[:-1]) + bytes([data[-1] ^ 1])))
     a.write(b"pay 10 to Bob")
     await until(lambda: other.ended)
     assert other.data == b"" and isinstance(other.ended[0], StrewError)
-
-
-async def test_encrypted_data_can_be_diverted(pair: Pair) -> None:
-    _, other, a, b = pair
-    kept: list[bytes] = []
-    a.divert(kept.append)
-    a.write(b"by hand")
-    await loop_turns()
-    assert other.data == b"" and len(kept) == 1 and b"by hand" not in kept[0]
-    b.feed(kept[0])
-    assert other.data == b"by hand"

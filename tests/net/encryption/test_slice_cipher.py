@@ -9,16 +9,12 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from msgspec import structs
 
 from strew.net.encryption import slice_cipher
 from strew.net.encryption.scratch import PIECE_BYTES
 from strew.net.encryption.slice_cipher import Secrets, SliceDecryptor, SliceEncryptor
 from strew.net.ports.port import Identity
 from strew.protocol.codec import (
-    PAYLOAD_ENCRYPTED,
-    PAYLOAD_IN_TLS,
-    PAYLOAD_PLAIN,
     SLICE_BYTES_MAX,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -135,30 +131,14 @@ async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
 
 
 @pytest.mark.guard("Chunks")
-@pytest.mark.parametrize(
-    ("dialler", "listener", "is_readable"),
-    [
-        (PAYLOAD_ENCRYPTED, PAYLOAD_ENCRYPTED, False),
-        (PAYLOAD_PLAIN, PAYLOAD_ENCRYPTED, False),
-        (PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, False),
-        (PAYLOAD_IN_TLS, PAYLOAD_PLAIN, False),
-        (PAYLOAD_ENCRYPTED, PAYLOAD_IN_TLS, False),
-        (PAYLOAD_PLAIN, PAYLOAD_PLAIN, True),
-    ],
-)
-async def test_payload_is_plain_only_if_both_sides_allow_it(
-    dialler, listener, is_readable, tmp_path
-):
+@pytest.mark.parametrize("listener", [False, True])
+@pytest.mark.parametrize("dialler", [False, True])
+async def test_payload_is_plain_only_if_both_sides_allow_it(dialler, listener, tmp_path):
     issuer, stations = Issuer(tmp_path), []
-    for name, form in ((LOW, dialler), (HIGH, listener)):
-        identity = Identity(name, takes_plain_payload=form == PAYLOAD_PLAIN)
-        station = await Station(name, identity=identity, credentials=issuer.named(name)).listen()
-        if form == PAYLOAD_IN_TLS:  # as a released version
-            hello = station.port._hello
-            station.port._hello = lambda *words, hello=hello: structs.replace(
-                hello(*words), payload=PAYLOAD_IN_TLS
-            )
-        stations.append(station)
+    for name, takes_plain in ((LOW, dialler), (HIGH, listener)):
+        identity = Identity(name, takes_plain_payload=takes_plain)
+        station = Station(name, identity=identity, credentials=issuer.named(name))
+        stations.append(await station.listen())
     low, high = stations
     data = b"secret weights " * (SLICE_BYTES_MAX // 10)
     async with tapped(low, high) as wire:
@@ -167,7 +147,7 @@ async def test_payload_is_plain_only_if_both_sides_allow_it(
         high.link.send_chunk(header(2, len(data)), lambda: StoredChunk(data))
         await until(lambda: low.owner.chunks and high.owner.chunks)
     assert (high.owner.chunks, low.owner.chunks) == ({1: data}, {2: data})
-    assert (b"secret weights" in wire) == is_readable
+    assert (b"secret weights" in wire) == (dialler and listener)
 
 
 async def test_a_run_leaves_from_memory_only_if_it_overtakes_nothing(tmp_path, any_library):

@@ -1,5 +1,5 @@
-"""The sending end over real sockets, in both profiles: what leaves is what was stored, and never
-too deep."""
+"""The sending end over real sockets, plain and encrypted: what leaves is what was stored, and
+never too deep."""
 
 from __future__ import annotations
 
@@ -8,15 +8,13 @@ import errno
 import os
 import random
 import socket
-import ssl
 from collections.abc import AsyncIterator
 from functools import cache
-from pathlib import Path
 
 import pytest
 
 from strew.errors import NotFoundError
-from strew.net.encryption.secured import SecuredTransport
+from strew.net.encryption.slice_cipher import TAG_BYTES, SliceDecryptor, SliceEncryptor
 from strew.net.payload.secured_sending import SecuredChunkSender
 from strew.net.payload.send_queue import Outgoing, Piece
 from strew.net.payload.sending import UNREADABLE_PAUSE_S, ChunkSender
@@ -29,7 +27,6 @@ from strew.protocol.codec import (
     unpack_chunk_header,
 )
 from tests.net.ends import StoredChunk, header, loop_turns, socket_pair, until
-from tests.security.certificates.issued import Issuer
 
 
 def chunk(index: int, size: int, decryptor) -> Outgoing:
@@ -39,9 +36,7 @@ def chunk(index: int, size: int, decryptor) -> Outgoing:
 class Line:
     """A sender, and the socket at which its bytes come out."""
 
-    _transport: asyncio.Transport | None = None
-
-    def __init__(self, rate: float | None, tls: Issuer | None) -> None:
+    def __init__(self, secret: bytes | None, rate: float | None = None) -> None:
         loop = asyncio.get_running_loop()
         self.near, self.far = socket_pair()
         self.far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
@@ -49,41 +44,11 @@ class Line:
         self.lost: list[str] = []
         self.buckets = RateBuckets.limited(rate, None, loop.time)
         self.out = b""
-        self.sender: ChunkSender
-        self._tls: ssl.SSLObject | None = None
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        if tls is None:
-            self.sender = ChunkSender(loop, self.near, self.buckets, self.report, self.lost.append)
-        else:
-            self._tls = tls.credentials("far").keyring.client.wrap_bio(
-                self._incoming, self._outgoing
-            )
-
-    @classmethod
-    async def opened(cls, tls: Issuer | None, rate: float | None = None) -> Line:
-        """A line that is ready, under TLS if there is somebody to issue certificates."""
-        line = cls(rate, tls)
-        if tls is None or line._tls is None:
-            return line
-        loop = asyncio.get_running_loop()
-        begun = Begun()
-        near = SecuredTransport(tls.credentials("near").keyring.server, begun, server_side=True)
-        await loop.connect_accepted_socket(lambda: near, line.near)
-        while True:
-            try:
-                line._tls.do_handshake()
-                break
-            except ssl.SSLWantReadError:
-                await loop.sock_sendall(line.far, line._outgoing.read())
-                line._incoming.write(await loop.sock_recv(line.far, 1 << 16))
-        await loop.sock_sendall(line.far, line._outgoing.read())
-        await begun.up.wait()
-        line.near = near.get_extra_info("socket")
-        line.sender = SecuredChunkSender(
-            loop, line.near, line.buckets, line.report, line.lost.append, near
+        self._decryptor = SliceDecryptor(secret) if secret else None
+        given = loop, self.near, self.buckets, self.report, self.lost.append
+        self.sender = (
+            SecuredChunkSender(*given, SliceEncryptor(secret)) if secret else ChunkSender(*given)
         )
-        line._transport = near
-        return line
 
     def report(self, header: ChunkHeader, done: bool) -> None:
         self.reports.append((header.chunk, done))
@@ -94,11 +59,22 @@ class Line:
 
     async def slices(self, count: int) -> list[tuple[ChunkHeader, bytes]]:
         """The next frames that come out, their lengths checked by the codec."""
-        found = []
-        for _ in range(count):
+        return [await self._slice() for _ in range(count)]
+
+    async def _slice(self) -> tuple[ChunkHeader, bytes]:
+        decryptor = self._decryptor
+        if decryptor is None:
             head = unpack_chunk_header(await self._exactly(CHUNK_HEADER_BYTES))
-            found.append((head, await self._exactly(head.slice_bytes)))
-        return found
+            return head, await self._exactly(head.slice_bytes)
+        encrypted = await self._exactly(CHUNK_HEADER_BYTES + TAG_BYTES)
+        head = unpack_chunk_header(decryptor.decrypt_header(encrypted))
+        if not head.slice_bytes:
+            return head, b""
+        encrypted = await self._exactly(head.slice_bytes + TAG_BYTES)
+        plain = memoryview(bytearray(len(encrypted)))
+        decryptor.begin_slice(head.slice_bytes)
+        decryptor.decrypt_rest(memoryview(encrypted), plain)
+        return head, bytes(plain[: head.slice_bytes])
 
     async def _exactly(self, count: int) -> bytes:
         loop = asyncio.get_running_loop()
@@ -106,48 +82,25 @@ class Line:
             while len(self.out) < count:
                 piece = await loop.sock_recv(self.far, 1 << 20)
                 assert piece, "the connection ended"
-                self.out += piece if self._tls is None else self._opened(piece, self._tls)
+                self.out += piece
         data, self.out = self.out[:count], self.out[count:]
         return data
 
-    def _opened(self, piece: bytes, tls: ssl.SSLObject) -> bytes:
-        """What TLS makes of bytes from the wire."""
-        self._incoming.write(piece)
-        plain = []
-        try:
-            while True:
-                plain.append(tls.read(1 << 20))
-        except ssl.SSLWantReadError:
-            return b"".join(plain)
-
     def close(self) -> None:
         self.sender.close()
-        if self._transport is not None:
-            self._transport.abort()
-        else:
-            self.near.close()
+        self.near.close()
         self.far.close()
 
 
-class Begun(asyncio.Protocol):
-    """Knows when both ends have proved themselves."""
-
-    def __init__(self) -> None:
-        self.up = asyncio.Event()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.up.set()
-
-
-@pytest.fixture(params=["plain", "tls"])
-def tls(request: pytest.FixtureRequest, tmp_path: Path) -> Issuer | None:
-    """Everything here holds in both profiles."""
-    return Issuer(tmp_path) if request.param == "tls" else None
+@pytest.fixture(params=[None, b"secret"], ids=["plain", "encrypted"])
+def secret(request: pytest.FixtureRequest) -> bytes | None:
+    """Everything here holds with and without encryption."""
+    return request.param
 
 
 @pytest.fixture
-async def line(tls: Issuer | None) -> AsyncIterator[Line]:
-    one = await Line.opened(tls)
+async def line(secret: bytes | None) -> AsyncIterator[Line]:
+    one = Line(secret)
     yield one
     one.close()
 
@@ -302,8 +255,8 @@ async def test_a_read_error_breaks_the_chunk_off_and_not_the_connection(
     assert line.lost == []
 
 
-async def test_a_peer_that_is_gone_is_told_once(tls: Issuer | None) -> None:
-    line = await Line.opened(tls)
+async def test_a_peer_that_is_gone_is_told_once(secret: bytes | None) -> None:
+    line = Line(secret)
     line.far.close()
     for index in range(4):
         line.put(index, StoredChunk(noise(1 << 20)))
@@ -312,8 +265,8 @@ async def test_a_peer_that_is_gone_is_told_once(tls: Issuer | None) -> None:
     assert "sending failed" in line.lost[0]
 
 
-async def test_after_close_nothing_is_reported_and_files_are_shut(tls: Issuer | None) -> None:
-    line = await Line.opened(tls)
+async def test_after_close_nothing_is_reported_and_files_are_shut(secret: bytes | None) -> None:
+    line = Line(secret)
     running, waiting = StoredChunk(noise(4 << 20)), StoredChunk(noise(10))
     line.put(1, running)
     line.put(2, waiting)
@@ -324,10 +277,10 @@ async def test_after_close_nothing_is_reported_and_files_are_shut(tls: Issuer | 
     line.close()
 
 
-async def test_the_rate_holds_by_the_buckets_own_counters(tls: Issuer | None) -> None:
+async def test_the_rate_holds_by_the_buckets_own_counters(secret: bytes | None) -> None:
     """Bytes sent never exceed what the time waited allows: two quanta in advance at most."""
     rate = 4e6  # a busy machine must still be quicker
-    line = await Line.opened(tls, rate)
+    line = Line(secret, rate)
     started_s = asyncio.get_running_loop().time()
     for index in range(30):
         line.put(index, StoredChunk(noise(100_000)))

@@ -132,9 +132,9 @@ async def test_a_buffer_that_grew_is_not_cut_under_what_is_on_its_way() -> None:
 async def test_the_process_is_woken_when_all_that_is_expected_has_come() -> None:
     one, two = socket_pair(segment_bytes=8000)
     with one, two:
-        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool(), 100)
+        window = Window(two, RateBuckets.limited(None, None, lambda: 0.0), BufferPool())
         window.fit()
-        window.expect(5100)
+        window.expect(5000)
         one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         one.send(bytes(4999))
         await until(lambda: window.unread_bytes == 4999)

@@ -11,7 +11,7 @@ Elsewhere they keep the account to which users have given roles: each node has t
 {{- end }}
 
 {{- /*
-Encrypts or locks the fleet, and then keeps a valid join token in the Secret without which no node starts.
+Locks the fleet if `locked` is set, and then keeps a valid join token in the Secret without which no node starts.
 It runs whatever `locked` says, because a lock outlasts that value. Only a running tracker can make the
 token, because it pins the tracker's authority.
 */ -}}
@@ -27,7 +27,7 @@ token, because it pins the tracker's authority.
 
       DAY_S, LIFE_DAYS, REVOKE_DAYS, READY_DAYS, USES = 86400, 30, 9, 7, 100000
       SECRET = "namespaces/{{ .Release.Namespace }}/secrets/{{ include "strew.joinSecret" . }}"
-      COMMAND = {{ if .Values.locked }}["lock", "--force"]{{ else }}["encrypt"]{{ end }}
+      COMMAND = {{ if .Values.locked }}["lock", "--force"]{{ else }}["access"]{{ end }}
       READY = pathlib.Path("/dev/shm/access")
 
       def strew(*words):

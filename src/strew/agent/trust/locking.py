@@ -1,4 +1,4 @@
-"""Moves a fleet to a later state, and finds out before what a lock would shut out."""
+"""Locks a fleet, and finds out before what a lock would shut out."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from strew.errors import DiskError, NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.envelope import reference_for
 from strew.protocol.messages import PeerId
-from strew.protocol.records import Encryption, Issuing, Lock
+from strew.protocol.records import Issuing, Lock
 from strew.security.access.callers import AccessMethod, Callers
 from strew.security.access.tokens import Record
 from strew.security.trust.anchors import PublicKey
@@ -39,7 +39,7 @@ ENROL_WITHIN_S, ENROL_LOOK_S = 7.0, 1.0
 10 s for its answer."""
 
 _CLIENTS: dict[AccessMethod, str] = {
-    "plain": "sends requests without TLS: upgrade it, or have it use https and a token",
+    "plain": "sends requests without TLS: have it use https and a token",
     "key": "has only the fleet key: give it a token",
     "publishes": "publishes with the fleet key: give it a token with role publish",
 }
@@ -96,24 +96,24 @@ class Locking:
         return self._protection.authority()
 
     async def change(self, request: StateRequest) -> StateReport:
-        """Move the fleet to the requested state, or replace its authority. Raises UsageError if
-        this process cannot lock, and DiskError if the change cannot be saved."""
+        """Lock the fleet, or replace its authority. Raises UsageError if this process cannot lock,
+        and DiskError if the change cannot be saved."""
         protection, shut_out = self._protection, tuple[ShutOut, ...]()
         if request.new_authority:
             return await self._replace_authority(request)
-        if request.state == "locked" and self._issuer is None and not protection.is_locked:
+        if self._issuer is None and not protection.is_locked:
             await self._first_authority()
-        signer = self._signer() if request.state == "locked" else None
-        if signer is not None and not protection.is_locked:
+        signer = self._signer()
+        if not protection.is_locked:
             nodes = await self._machines()
-            silent = [node.id for node in nodes if not (node.machine and node.machine.wire)]
+            silent = [node.id for node in nodes if node.machine is None]
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
-            if signer is not None and protection.negotiates:
+            if protection.negotiates:
                 await in_thread(self._vault.lock)  # first, so that earlier releases are refused
-            protection.move_to(request.state, signer)
-            await (self.publish(Encryption()) if signer is None else self.tell_of_lock())
+            protection.lock(signer)
+            await self.tell_of_lock()
         return StateReport(state=protection.state, shut_out=shut_out)
 
     async def _machines(self) -> list[NodeReport]:
@@ -128,7 +128,7 @@ class Locking:
             await asyncio.sleep(ENROL_LOOK_S)
             nodes = await self._fleet.deployments(self._clients)
             machines = [node.machine for node in nodes if node.machine is not None]
-            if all(machine.certified or not machine.wire for machine in machines):
+            if all(machine.certified for machine in machines):
                 return
 
     async def _replace_authority(self, request: StateRequest) -> StateReport:
@@ -190,7 +190,7 @@ class Locking:
         if self._trusting.problem() is None:
             await self.publish(record)
 
-    async def publish(self, record: Encryption | Lock | Issuing, not_before_s: float = 0.0) -> None:
+    async def publish(self, record: Lock | Issuing, not_before_s: float = 0.0) -> None:
         """Sign and spread a record about the fleet, unless the fleet has it."""
         draft = withdrawal_of(record, self._names.last_version(), clocks.unix_s(), not_before_s)
         known = self._names.by_gossip().get(draft.reference)
@@ -210,7 +210,7 @@ class Locking:
         for token in self._vault.records():
             if _lacks_pin(token):
                 name = f"{token.id} ({token.name})" if token.name else token.id
-                reason = f"to {token.role} is of an earlier version: make a new one, and revoke it"
+                reason = f"to {token.role} has no pin of the tracker: make a new one, and revoke it"
                 yield ShutOut("token", name, "", reason)
         trust = self._trusting.trust
         for record in self._names.present() if trust.trusts_members else ():
@@ -220,12 +220,12 @@ class Locking:
 
 
 def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> Iterator[ShutOut]:
-    """The machines that would not get a new authority now. Released versions never do, and are
-    told by their requests for certificates, which have no host name."""
+    """The machines that would not get a new authority now. One whose last request for a
+    certificate had no host name is not known to be able to."""
     able = {holder.node for holder in holders if holder.name}
     for node in nodes:
         if node.id not in able and (node.machine is not None or node.away_s):
-            reason = "has not enrolled with this version of strew: upgrade it, or see its log"
+            reason = "has not renewed its certificate at this tracker: start it, or see its log"
             yield ShutOut("machine", _name_of(node), node.host, reason)
     present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}
     for holder in holders:
@@ -259,14 +259,12 @@ def _up_s(nodes: Iterable[NodeReport]) -> dict[str, float]:
 def _obstacle(node: NodeReport, signer: PublicKey, enrolled: set[PeerId]) -> str:
     """Why a machine could not follow a lock; empty if it can."""
     machine = node.machine
-    if machine is None or not machine.wire:
+    if machine is None:
         if node.id in enrolled:
             return ""
         if node.away_s:
             return "is away, and has no certificate: start it, or use 'strew forget'"
-        if machine is None:
-            return "runs an earlier version, or does not answer: upgrade it, or check its port"
-        return "runs an earlier version: upgrade it"
+        return "does not answer: check its port"
     if not machine.certified:
         return "has no certificate of its own yet: see its log, and --join a tracker"
     if machine.trusts and signer.id not in machine.trusts:

@@ -1,13 +1,11 @@
 """The state of the fleet as this process knows it, and the TLS that goes with that.
 
-    clear       links between nodes are plain; the state of a data folder of a released version
-    encrypted   everything has TLS, except with released versions; the state of a new data folder
+    encrypted   all links and requests of strew have TLS, and the fleet key makes a member
     locked      profile strict: a member is whoever has a certificate of the tracker's authority
 
-The state never moves back. It travels as a record (strew.protocol.records). An Encryption counts
-whoever signed it, as it takes nothing away. A node follows a Lock if it trusts the record's
-signature, or the tracker's key in it for some name. Every member could write that, so the record
-also holds a signature of the authority.
+A lock cannot be undone. It travels as a record (strew.protocol.records). A node follows a Lock if
+it trusts the record's signature, or the tracker's key in it for some name. Every member could write
+that, so the record also holds a signature of the authority.
 """
 
 from __future__ import annotations
@@ -17,20 +15,19 @@ import ssl
 from collections.abc import Callable
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING
 
-from strew import clocks
 from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import FleetTls, HandMadeTls
 from strew.api.client.negotiating import Negotiator
-from strew.discovery.announce.naming import CLOCK_MAX_S, next_version
+from strew.discovery.announce.naming import CLOCK_MAX_S
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.envelope import decode
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
-from strew.protocol.records import Encryption, Eviction, Lock, Revocation
+from strew.protocol.records import Eviction, Lock, Revocation
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import FleetState, Keyring
 from strew.security.certificates.own import has_enrolled
@@ -42,11 +39,6 @@ if TYPE_CHECKING:
     from strew.agent.trust.hand_made import HandMade
     from strew.security.certificates.eviction import Evictions
     from strew.security.certificates.holding import HeldCertificate
-
-AHEAD_MAX_S = 86_400.0
-"""How far the clock of the process that was told to encrypt may be ahead."""
-
-_ORDER: tuple[FleetState, ...] = get_args(FleetState)
 
 _log = Logger(__name__)
 
@@ -74,7 +66,7 @@ class Protection:
         folder cannot be used."""
         self.trusting, self.hand_made, self._folder = trusting, hand_made, folder
         self.on_change: list[Callable[[], None]] = []
-        """Called after the state has changed."""
+        """Called after the fleet has been locked."""
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
         """Called with each peer that is evicted, and the unix time from which it may start anew."""
         self.holding: HeldCertificate | None = None
@@ -91,7 +83,7 @@ class Protection:
             if is_strict and not (self.holding.has_key or has_enrolled(folder)):
                 raise lacks_certificate()
             if is_strict:
-                self.move_to("locked")
+                self.lock()
         elif key is not None:
             self.keyring = keyring or Keyring(key)
         if self.is_locked and hand_made is None:
@@ -99,11 +91,13 @@ class Protection:
 
     @property
     def state(self) -> FleetState:
-        return self.keyring.state if self.keyring is not None else "clear"
+        """The state of a process that lasts."""
+        assert self.keyring is not None
+        return self.keyring.state
 
     @property
     def is_locked(self) -> bool:
-        return self.state == "locked"
+        return self.keyring is not None and self.keyring.is_locked
 
     @property
     def is_certified(self) -> bool:
@@ -169,28 +163,20 @@ class Protection:
                 _log.warning("evicted", peer=peer)
                 self.on_evicted(PeerId(peer), CLOCK_MAX_S if for_good else at_s + EVICTED_BACK_S)
 
-    def needs_no_trust(self, record: Publication) -> bool:
-        """Whether to pass a record on, whoever signed it: nodes without a tracker may trust only
-        keys that none of them has. Its version must not push those of later names ahead."""
-        if not isinstance(decode(record), Encryption) or self.is_locked:
-            return False
-        return record.version <= next_version(0, clocks.unix_s() + AHEAD_MAX_S)
-
     def on_record(self, record: Publication, *, is_trusted: bool) -> None:
-        """Act on a record that encrypts or locks the fleet. A change follows after this turn of the
-        event loop, because the node is in the middle of an event."""
-        match decode(record):
-            case Encryption():
-                asyncio.get_running_loop().call_soon(self._follow, "encrypted", None)
-            case Lock(key) as lock if (signer := _signer_in(key)) is not None:
-                trust = self.trusting.trust
-                if not self.is_locked:
-                    if is_trusted or signer.id in trust.key_ids:
-                        asyncio.get_running_loop().call_soon(self._follow, "locked", signer)
-                elif self.holding is not None and not (is_trusted or signer.id in trust.revoked):
-                    is_missed = not (trust.anchors or trust.own) or signer.id in trust.key_ids
-                    if is_missed and not self._is_false(record, lock):
-                        asyncio.get_running_loop().call_soon(self._trust_tracker, signer)
+        """Act on a record that locks the fleet. The lock follows after this turn of the event
+        loop, because the node is in the middle of an event."""
+        lock = decode(record)
+        if not isinstance(lock, Lock) or (signer := _signer_in(lock.key)) is None:
+            return
+        trust = self.trusting.trust
+        if not self.is_locked:
+            if is_trusted or signer.id in trust.key_ids:
+                asyncio.get_running_loop().call_soon(self._follow_lock, signer)
+        elif self.holding is not None and not (is_trusted or signer.id in trust.revoked):
+            is_missed = not (trust.anchors or trust.own) or signer.id in trust.key_ids
+            if is_missed and not self._is_false(record, lock):
+                asyncio.get_running_loop().call_soon(self._trust_tracker, signer)
 
     def _trust_tracker(self, signer: PublicKey) -> None:
         """Finish a lock that was saved without the tracker's key, because the disk was full."""
@@ -201,25 +187,24 @@ class Protection:
         for changed in self.on_change:
             changed()
 
-    def _follow(self, state: FleetState, signer: PublicKey | None) -> None:
+    def _follow_lock(self, signer: PublicKey) -> None:
         try:
-            self.move_to(state, signer)
+            self.lock(signer)
         except StrewError as error:  # the record is among the saved names, too
-            _log.error("cannot save the state of the fleet", state=state, reason=error.message)
+            _log.error("cannot save the state of the fleet", state="locked", reason=error.message)
 
-    def move_to(self, state: FleetState, signer: PublicKey | None = None) -> None:
-        """Take a later state. Raises StrewError if it holds only until the process ends."""
+    def lock(self, signer: PublicKey | None = None) -> None:
+        """Lock this process. Raises StrewError if the lock holds only until the process ends."""
         keyring, folder = self.keyring, self._folder
-        if keyring is None or folder is None or _ORDER.index(state) <= _ORDER.index(self.state):
+        if keyring is None or folder is None or keyring.is_locked:
             return
-        keyring.move_to(state)
-        _log.info("the state of the fleet has changed", state=state)
+        keyring.lock()
+        _log.info("the state of the fleet has changed", state="locked")
         try:
             try:
-                if state == "locked":
-                    self.trusting.distrust_members(signer)
+                self.trusting.distrust_members(signer)
             finally:
-                keep_state(folder, state)
+                keep_state(folder, "locked")
         finally:
             for changed in self.on_change:
                 changed()

@@ -35,8 +35,7 @@ class TokenKeeper:
         self._folder = settings.data_folder
         self._files = [self._folder / name for name in (TOKENS_FILE, ADMIN_FILE, STATE_FILE)]
         self._saves_state = settings.tls_cert is None
-        """Whether the state of the fleet is saved. Hand-made certificates lock only the process,
-        and earlier releases can use them too."""
+        """Whether the state of the fleet is saved. Hand-made certificates lock only the process."""
         self._vault = vault
         self._gate = gate
         self._protection = protection
@@ -78,7 +77,7 @@ class TokenKeeper:
             for record in map(vault.record, live):
                 if record is not None and record.revoked_s:
                     gate.end_streams(record.id)
-            if self._saves_state and state != "clear" and state == self._protection.state:
+            if self._saves_state and state == self._protection.state:
                 keep_state(self._folder, state)  # on the loop, like every other writer of the file
 
 

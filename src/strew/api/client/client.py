@@ -765,22 +765,15 @@ class NodeClient(Connection):
         return self._decode(body, TokenReport)
 
     async def state(self) -> StateReport:
-        """Whether the fleet is clear, encrypted or locked. NotFoundError from a released
-        version."""
+        """Whether the fleet is encrypted or locked."""
         return await self._get_json("/api/v1/state", StateReport)
 
     async def change_state(self, request: StateRequest) -> StateReport:
-        """Move the fleet to a later state. Raises UsageError."""
+        """Lock the fleet, or replace its authority. Raises UsageError."""
         data = msgspec.json.encode(request)
-        try:
-            body = await self._exchange(
-                "PUT", "/api/v1/state", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
-            )
-        except NotFoundError:
-            raise NotFoundError(
-                f"{self.address} runs a version of strew that can neither encrypt nor lock",
-                hint="upgrade it first",
-            ) from None
+        body = await self._exchange(
+            "PUT", "/api/v1/state", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
+        )
         return self._decode(body, StateReport)
 
     async def fleet_key(self) -> FleetKey | str:
@@ -891,13 +884,11 @@ class Clients:
         key: FleetKey | None,
         security: FleetTls | None,
         *,
-        signed_only: bool = False,
         token: str = "",
     ) -> None:
         self._key = key
         self._token = token
         self._security = security
-        self._signed_only = signed_only
         self._servers = Servers()
         self.session: aiohttp.ClientSession | None = None
         self._lasting: aiohttp.ClientSession | None = None
@@ -929,6 +920,5 @@ class Clients:
             self._key,
             self._token,
             tls=tls,
-            signed_only=self._signed_only,
             servers=self._servers,
         )

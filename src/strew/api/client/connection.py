@@ -46,7 +46,7 @@ REFERRED = 307
 READING = (hdrs.METH_GET, hdrs.METH_HEAD)
 
 CHANNELS_MAX = 4
-"""Tries of one request: it may need TLS, then a token, and then a certificate."""
+"""Tries of one request: it may need another TLS context, then a token, and then a certificate."""
 
 
 _LOCATION = re.compile(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1,5})/", re.ASCII)
@@ -105,8 +105,8 @@ class Connection:
     caller's, who must close it.
 
     Requests that publish have `token` as their credential if there is one, else the fleet key;
-    without a `key` all requests have `token`. `signed_only` and `witness`, a fleet key to check who
-    answers: see strew.api.client.proving. Clients with the same `servers` share what they learn.
+    without a `key` all requests have `token`. Clients with the same `servers` share what they
+    learn.
     """
 
     def __init__(
@@ -117,16 +117,13 @@ class Connection:
         token: str = "",
         *,
         tls: ClientTls | Negotiator | None = None,
-        signed_only: bool = False,
-        witness: FleetKey | None = None,
         servers: Servers | None = None,
     ) -> None:
         self._prover = Prover(
             session,
             address,
-            key or witness,
+            key,
             is_tls=tls is not None and not isinstance(tls, Negotiator),
-            signed_only=signed_only,
             servers=servers,
         )
         self._key = key
@@ -272,16 +269,12 @@ class Connection:
             try:
                 answer = await sent(channel)
             except aiohttp.ClientConnectionError as error:
-                if channel.context is None:
-                    tls.forget(address)
-                elif isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
+                if isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
                     await tls.adapt(self._session, address, error)
                     continue
-                elif is_cut_off(error) and await tls.keyring.recheck(address):
+                if is_cut_off(error) and await tls.keyring.recheck(address):
                     continue
                 raise
-            if FLEET_STATE in answer.headers:
-                tls.forget(address)
             if answer.headers.get(FLEET_STATE) != NEEDS_CERTIFICATE:
                 return answer
             has_certificate = tls.keyring.files is not None

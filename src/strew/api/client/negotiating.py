@@ -1,8 +1,7 @@
-"""Chooses between TLS and plain HTTP for a client without a hand-made certificate.
+"""Chooses the TLS context for a client without a hand-made certificate.
 
-It is always TLS, unless the other end proves with the fleet key that it is of a release that has
-none (strew.net.links.introduction). A client that cannot check that proof never falls back, and
-neither does one whose fleet is locked, or whose token pins an authority for that address.
+A client does not know whether its fleet is locked until a server shows so. It then gets a
+certificate, or at least the authority that its token pins.
 """
 
 from __future__ import annotations
@@ -15,18 +14,15 @@ from typing import NamedTuple
 
 import aiohttp
 
-from strew import clocks
-from strew.api.client.proving import OLDER_S, SERVERS_MAX
 from strew.content.reference import Address
 from strew.errors import DeniedError, NotFoundError, ProtocolError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.refusals import (
-    NO_HANDSHAKE,
+    is_of_another_key,
     is_of_unknown_authority,
-    is_refused_here,
+    is_plain_answer,
     not_certified,
-    reason_of,
 )
 
 AUTHORITY_WITHIN_S = 10.0
@@ -63,7 +59,6 @@ class Negotiator:
         self.lacks_certificate = False
         """Whether this process has met a lock and got no certificate, so that only its token
         counts."""
-        self._plain_until_s: BoundedMap[Address, float] = BoundedMap(SERVERS_MAX)
 
     @property
     def for_named(self) -> Negotiator:
@@ -81,8 +76,6 @@ class Negotiator:
             return Channel(self._context_for(address))
         if not (keyring.takes_derived or keyring.files or keyring.authority):
             await self._meet_lock(session, address)
-        if keyring.takes_derived and clocks.monotonic_s() < self._plain_until_s.get(address, 0.0):
-            return Channel()
         return Channel(self._context_for(address), keyring.server_name)
 
     def _context_for(self, address: Address) -> ssl.SSLContext:
@@ -99,12 +92,8 @@ class Negotiator:
         pem = await _authorities_at(session, address, self._context_for(address))
         if ssl.DER_cert_to_PEM_cert(keyring.derived).encode() not in pem:
             await self._meet_lock(session, address)
-            keyring.move_to("locked")
+            keyring.lock()
         self._knows_state = True
-
-    def forget(self, address: Address) -> None:
-        """Try TLS again at an address, because the process there has ended or is new."""
-        self._plain_until_s.pop(address, None)
 
     async def _meet_lock(self, session: aiohttp.ClientSession, address: Address) -> None:
         """Get a certificate, or at least the authority that the token pins."""
@@ -155,31 +144,19 @@ class Negotiator:
         is_rejected = isinstance(error, aiohttp.ClientConnectorCertificateError)
         if is_rejected and keyring.key is None and await self._vouch(session, address):
             return
-        if not keyring.takes_derived or is_refused_here(error) or address in self._pinned:
-            raise error
-        assert keyring.key is not None
-        from strew.net.links.introduction import introduced  # the whole peer protocol
-
-        try:
-            hello = await introduced(address, keyring.key)
-        except DeniedError:
-            raise DeniedError(
-                f"tracker {address} has a different fleet key",
-                hint="give its key with --fleet-key or STREW_FLEET_KEY",
-            ) from None
-        except ProtocolError:
-            raise ProtocolError(
-                f"{address} does not answer like a tracker: it has no TLS, and does not prove to "
-                "be an older strew",
-                hint="check the address; a proxy may be answering, and must pass TCP on unchanged",
-            ) from None
-        except (UnavailableError, OSError):
-            raise error from None
-        if hello.encryption:
-            raise UnavailableError(
-                f"tracker {address}: TLS failed: {reason_of(error)}", hint=NO_HANDSHAKE
-            )
-        self._plain_until_s[address] = clocks.monotonic_s() + OLDER_S
+        if keyring.takes_derived and address not in self._pinned:
+            if is_of_another_key(error):
+                raise DeniedError(
+                    f"tracker {address} has a different fleet key",
+                    hint="check the address, and give its key with --fleet-key or STREW_FLEET_KEY",
+                )
+            if is_plain_answer(error):
+                raise ProtocolError(
+                    f"{address} does not answer like a tracker: it has no TLS",
+                    hint="check the address; a proxy may be answering, and must pass TCP on "
+                    "unchanged",
+                )
+        raise error
 
 
 def _of_another_fleet(address: Address) -> DeniedError:

@@ -7,12 +7,6 @@ is signed (strew.security.access.signing).
 A client that has only a token signs its reading requests over TLS too, so that a node does not
 learn the token. If the other end names a salt, it signs with the derived verifier that nodes know
 (strew.security.access.node_tokens).
-
-strew 0.1.0 takes no signatures, and is shown the bearer token as before. But anybody who answers in
-a server's place could claim to be so old. So the other end is asked to introduce itself over the
-peer protocol, which nobody without the fleet key can do. A client that has only a token cannot
-check that answer; with `signed_only` it shows no token then. A token with a pin is never shown in
-place of a signature, as no such process has made it.
 """
 
 from __future__ import annotations
@@ -20,7 +14,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any
 
 import aiohttp
 from aiohttp import hdrs
@@ -29,7 +23,7 @@ from yarl import URL
 from strew import clocks
 from strew.api.formats.problem import error_of_answer
 from strew.content.reference import Address
-from strew.errors import DeniedError, ProtocolError, UnavailableError
+from strew.errors import ProtocolError
 from strew.fleet_key import FleetKey, bearer_of
 from strew.limits.bounded import BoundedMap
 from strew.security.access.node_tokens import TOKEN_SALT, derive
@@ -40,20 +34,13 @@ from strew.security.access.signing import (
     RequestKey,
     sign,
 )
-from strew.security.access.tokens import is_token, pin_of
-
-OLDER_S = 600.0
-"""How long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
-tells so in its next answer. Lower: more handshakes; higher: nothing gained."""
+from strew.security.access.tokens import is_token
 
 SERVERS_MAX = 10_000
 """Processes remembered, 0.3 kB each. Lower: a large fleet's members are asked again; higher:
 memory."""
 
 PROBLEM_BYTES_MAX = 4096
-
-OLDER: Final = ""
-"""Stands for the nonce of a process that takes no signatures."""
 
 
 class Servers:
@@ -66,13 +53,12 @@ class Servers:
         """Servers that refuse requests to the name in their address."""
 
     def nonce(self, address: Address) -> str | None:
-        """What to sign with, OLDER, or None if that is to be asked."""
+        """What to sign with, or None if that is to be asked."""
         nonce, at_s, _ = self._known.get(address, (None, 0.0, ""))
-        lasts_s = OLDER_S if nonce == OLDER else NONCE_USED_S
-        return nonce if clocks.monotonic_s() - at_s < lasts_s else None
+        return nonce if clocks.monotonic_s() - at_s < NONCE_USED_S else None
 
     def salt(self, address: Address) -> str:
-        """What came with the nonce; empty from a tracker, and from a released node."""
+        """What came with the nonce; empty from a tracker."""
         return self._known.get(address, (None, 0.0, ""))[2]
 
     def note(self, address: Address, nonce: str | None, salt: str = "") -> None:
@@ -92,14 +78,12 @@ class Prover:
         key: FleetKey | None,
         *,
         is_tls: bool,
-        signed_only: bool = False,
         servers: Servers | None = None,
     ) -> None:
         self._session = session
         self._address = address
         self._key = key
         self._is_tls = is_tls
-        self._signed_only = signed_only
         self._servers = servers or Servers()
 
     @asynccontextmanager
@@ -116,15 +100,9 @@ class Prover:
         is_reader = method == hdrs.METH_GET and is_token(token)
         is_signed = bool(token) and (not self._is_tls or (is_reader and self._key is None))
         for may_repeat in (True, False):
-            nonce = await self._nonce(url, more) if is_signed else OLDER
-            if is_signed and nonce == OLDER and pin_of(token):
-                raise DeniedError(
-                    f"tracker {self._address} takes no signed requests, so it has not made this "
-                    "token",
-                    hint="check the address; a proxy must pass on the header Replay-Nonce",
-                )
+            nonce = await self._nonce(url, more) if is_signed else None
             shown, salt = headers, self._servers.salt(self._address)
-            if nonce != OLDER:
+            if nonce is not None:
                 if self._key is not None and role is not None:
                     signer = RequestKey.from_fleet_key(self._key, role)
                 else:
@@ -137,7 +115,7 @@ class Prover:
                 if offered is not None or answer.status == 401:
                     self._servers.note(self._address, offered, answer.headers.get(TOKEN_SALT, ""))
                 is_changed = (offered, self._servers.salt(self._address)) != (nonce, salt)
-                if answer.status == 401 and nonce != OLDER and is_changed and may_repeat:
+                if answer.status == 401 and is_signed and is_changed and may_repeat:
                     continue  # the process was started again, or its fleet has a new shared key
                 yield answer
                 return
@@ -161,7 +139,7 @@ class Prover:
                 nameless.add(self._address)
 
     async def _nonce(self, url: str, more: dict[str, Any]) -> str:
-        """What to sign with; OLDER if the other end takes no signatures."""
+        """What to sign with. Raises ProtocolError if the other end names no nonce."""
         known = self._servers.nonce(self._address)
         if known is not None:
             return known
@@ -172,41 +150,12 @@ class Prover:
                 body = await answer.content.read(PROBLEM_BYTES_MAX)
                 raise error_of_answer(answer.status, body, whence=f"tracker {self._address}")
         if nonce is None:
-            await self._require_older()
-            nonce = OLDER
+            raise ProtocolError(
+                f"{self._address} does not answer like a tracker: it takes no signed requests",
+                hint=f"check the address; a proxy must pass on the header {REPLAY_NONCE}",
+            )
         self._servers.note(self._address, nonce, salt)
         return nonce
-
-    async def _require_older(self) -> None:
-        """Raise an error unless the other end is of a release that takes no signatures, as far as
-        this client can check that."""
-        whence = f"tracker {self._address}"
-        if self._signed_only:
-            raise DeniedError(
-                f"{whence} takes no signed requests",
-                hint="update strew there, or set signed-requests to no",
-            )
-        if self._key is None:
-            return
-        from strew.net.links.introduction import introduced  # the whole peer protocol
-
-        try:
-            hello = await introduced(self._address, self._key)
-        except (ProtocolError, UnavailableError, TimeoutError):
-            raise ProtocolError(
-                f"{whence} takes no signed requests and does not prove to be an older strew",
-                hint="check the address; a proxy may be answering",
-            ) from None
-        except DeniedError:
-            raise DeniedError(
-                f"{whence} has a different fleet key",
-                hint="give its key with --fleet-key or STREW_FLEET_KEY",
-            ) from None
-        if hello.signed_http:
-            raise DeniedError(
-                f"something between here and {whence} changes its answers",
-                hint="connect without a proxy, or have it pass on the header Replay-Nonce",
-            )
 
 
 def signer_of(token: str, salt: str) -> RequestKey:

@@ -82,10 +82,9 @@ ALL_NAMES: Final = "all"
 """GET the releases: also NAMEs of which no version was activated, if a machine installs them."""
 
 FLEET_STATE: Final = "Strew-Fleet"
-"""A header of the answers to plain HTTP from a process that has TLS too, with TAKES_TLS. With
-NEEDS_CERTIFICATE it marks a refusal because the fleet is locked; nothing was carried out."""
+"""A header. With NEEDS_CERTIFICATE it marks a refusal because the fleet is locked; nothing was
+carried out."""
 
-TAKES_TLS: Final = "tls"
 NEEDS_CERTIFICATE: Final = "locked"
 
 DATABASE: Final = "database"
@@ -727,7 +726,7 @@ class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
     process that `has_authority` knows the enrolled `machines`. `hand_made` says that the fleet has
     hand-made certificates, of which there is no list."""
 
-    state: Literal["clear", "encrypted", "locked"]
+    state: Literal["encrypted", "locked"]
     has_authority: bool
     hand_made: bool
     tokens: list[TokenReport]
@@ -739,7 +738,7 @@ class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     """Body of PUT /api/v1/state. A lock that would shut something out needs `force`, and so does a
     `new_authority` for a locked fleet."""
 
-    state: Literal["encrypted", "locked"]
+    state: Literal["locked"]
     force: bool = False
     dry_run: bool = False
     new_authority: bool = False
@@ -757,9 +756,9 @@ class ShutOut(msgspec.Struct, frozen=True):
 class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     """The state of the fleet at this process. `shut_out` answers a request to lock. `in_clear` are
     the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`.
-    `lifetimes` says what ends there; released versions and the answer to a change have none."""
+    `lifetimes` says what ends there; the answer to a change has none."""
 
-    state: Literal["clear", "encrypted", "locked"]
+    state: Literal["encrypted", "locked"]
     shut_out: tuple[ShutOut, ...] = ()
     in_clear: tuple[str, ...] = ()
     lifetimes: LifetimesReport | None = None

@@ -1,4 +1,4 @@
-"""Whether the fleet is clear, encrypted or locked, and the authority that its clients verify."""
+"""Whether the fleet is encrypted or locked, and the authority that its clients verify."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class States(Protocol):
         """The present state."""
 
     async def change(self, request: StateRequest) -> StateReport:
-        """Move the fleet to a later state, unless that would shut something out."""
+        """Lock the fleet or replace its authority, unless that would shut something out."""
 
     def authority(self) -> bytes:
         """The certificates by which a client can verify this process, in PEM."""
@@ -89,7 +89,7 @@ class StateHandlers:
         if token is None or token.role != "publish":
             reason = f"this token has role {token.role if token is not None else 'read'}"
         elif not token.gets_key:
-            reason = f"token {token.id} is of an earlier version of strew"
+            reason = f"token {token.id} was made without that right"
         elif (sealed := self._gate.encrypted_key(request)) is None:
             reason = "the request must be signed, and use TLS"
         else:

@@ -25,7 +25,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
-from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT, TAKES_TLS
+from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT
 from strew.api.server.bodies import BODIES_BYTES_MAX, MemoryBudget, with_budget
 from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
@@ -256,8 +256,6 @@ class Gate:
         self.knows_revocations.set()
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
-        self.takes_tls = False
-        """Whether the port has TLS beside plain connections."""
         self.callers = Callers()
         self._is_locked = False
         self._operator = ""
@@ -459,7 +457,7 @@ class Gate:
                     403,
                     DeniedError.code,
                     "requests that change something must be signed here, not show a bearer token",
-                    "use a newer version of strew, or start this process without signed-requests",
+                    "use strew's commands, or start this process without signed-requests",
                 )
             self._check_scope(row, request, shown.grant)
             self._check_limit(row, request, shown.grant)
@@ -635,8 +633,6 @@ class Gate:
                 response = self._unmatched(request, error)
             if not response.prepared:
                 response.headers[REPLAY_NONCE] = self._credentials.nonce()
-                if self.takes_tls and not _is_secured(request):
-                    response.headers.setdefault(FLEET_STATE, TAKES_TLS)
                 if self._credentials.salt:
                     response.headers[TOKEN_SALT] = self._credentials.salt
             if not response.prepared and not request.content.is_eof():

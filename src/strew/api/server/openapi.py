@@ -327,7 +327,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "Whether the fleet is clear, encrypted or locked, and what expires at this process.",
         StateReport,
     ),
-    "set-state": DescribedOperation("Encrypt or lock the fleet.", StateReport, StateRequest),
+    "set-state": DescribedOperation("Lock the fleet.", StateReport, StateRequest),
     "fleet-key": DescribedOperation(
         "The fleet key for the holder of a publish token, who signs the request and uses TLS.",
         FleetKeyAnswer,

@@ -99,7 +99,7 @@ async def _check_access(settings: Settings) -> list[Finding]:
     elif state == "locked":
         findings.append(Finding("access", "ok", "the fleet is locked"))
     elif state is not None:
-        detail, remedy = what_is_open(state, settings)
+        detail, remedy = what_is_open(settings)
         findings.append(Finding("access", "warning", f"not locked: {detail}", remedy))
     return findings
 

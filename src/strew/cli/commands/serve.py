@@ -343,7 +343,7 @@ def _print_welcome(
         out.note(HAND_MADE)
     out.line()
     if not agent.protection.is_locked:
-        out.note("not locked: " + "; ".join(what_is_open(agent.protection.state, settings)))
+        out.note("not locked: " + "; ".join(what_is_open(settings)))
     if settings.plain_payload:
         out.note("; ".join(PLAIN_PAYLOAD))
     if is_loopback(address):

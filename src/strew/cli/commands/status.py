@@ -245,16 +245,11 @@ def _wrong_zones(nodes: list[NodeReport]) -> list[str]:
 def _in_clear(fleet: FleetStatus) -> list[str]:
     """Which machines and clients do not encrypt, and what to do; empty if all do."""
     is_locked = fleet.protection is not None and fleet.protection.state == "locked"
-    plain = [_host_name(n) for n in fleet.nodes_in_clear if n.machine and n.machine.plain_payload]
-    nodes = [] if is_locked else fleet.nodes_in_clear
-    new = [_host_name(node) for node in nodes if node.machine and node.machine.wire == "clear"]
-    old = [_host_name(node) for node in nodes if not (node.machine and node.machine.wire)]
+    plain = [_host_name(node) for node in fleet.nodes_in_clear]
     clients = list(fleet.protection.in_clear) if fleet.protection else []
     lines = [
         f"in clear: {counted(len(names), kind)} ({one_line(first_few(names, NAMED_MAX))}); {remedy}"
         for names, kind, remedy in (
-            (new, "machine", "run 'strew encrypt'"),
-            (old, "machine", "upgrade strew there"),
             (plain, "machine", "plain-payload leaves the files between such machines unencrypted"),
             (clients, "client", "'strew lock --dry-run' says more"),
         )

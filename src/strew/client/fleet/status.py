@@ -29,7 +29,6 @@ from strew.client.fleet.volumes import volume_facts
 from strew.content.image import Image, is_image_address, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
 from strew.discovery.announce.patterns import name_of
-from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_name_of
@@ -266,8 +265,8 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     releases = [] if trackerless else await _releases(client)
     transfers = [] if trackerless else await _transfers(client)
     protection = None
-    # a released version, or a token that may not ask
-    with suppress(NotFoundError, ProtocolError, UsageError, DeniedError):
+    # a process that does not last, or a token that may not ask
+    with suppress(NotFoundError, UsageError, DeniedError):
         protection = await client.state()
     silent: set[PeerId] = set()
     asked = await _asked(client, nodes) if protection is not None and not trackerless else {}
@@ -276,11 +275,7 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
         if protection.state == "locked":
             silent = {n.id for n in nodes if n.id in asked and not (n.machine or n.lease_s)}
     nodes = with_addresses(nodes, client.address, away)
-    if protection is not None and protection.state != "locked":
-        # only release 0.1.0 announces without facts of its machine
-        in_clear = [n for n in nodes if (_is_in_clear(n.machine) if n.machine else n.lease_s > 0)]
-    else:
-        in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
+    in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
     unheard = [node for node in nodes if node.id in silent]
     reports = (replace(n, deployment=asked[n.id].deployment) if n.id in asked else n for n in nodes)
     pods = pods_of([*away, *reports])
@@ -294,10 +289,6 @@ async def _asked(client: NodeClient, nodes: list[NodeReport]) -> dict[PeerId, No
         with suppress(StrewError):  # a token that may not ask
             return {node.id: node for node in await client.nodes(deployments=True)}
     return {}
-
-
-def _is_in_clear(machine: MachineFacts) -> bool:
-    return machine.wire in ("", "clear") or machine.plain_payload
 
 
 async def _ask_members(client: NodeClient, nodes: Sequence[SwarmNode]) -> bool:

@@ -110,7 +110,6 @@ class _Pool:
             access.fleet,
             settings.token,
             settings.profile,
-            settings.signed_requests,
             *files,
         )
         known = self._clients.get(kind)

@@ -191,7 +191,7 @@ async def joined(
         )
         hand_made = hand_made_for(settings)
         tls = HandMadeTls(hand_made.keyring) if hand_made is not None else None
-        clients = Clients(ticket.key, tls, signed_only=settings.signed_requests)
+        clients = Clients(ticket.key, tls)
         clients.open()
         try:
             sharer, raw, is_tunnel = await reach(ticket, clients)

@@ -2,8 +2,8 @@
 
 asyncio's own TLS has three problems here. It closes a failed handshake without sending the alert,
 so a client with an expired certificate sees a reset and no reason. It needs a connection from its
-first byte, which has been read here to detect TLS. And its buffers hide how much data is unsent,
-which the sender of chunks must know exactly.
+first byte, which has been read here to detect TLS. And it cannot end silently after a handshake, as
+a data connection needs.
 
 All connections of a thread share one buffer for encrypted data, because it is passed to TLS in the
 same call. A BufferedProtocol gets decrypted data directly in its own buffers.
@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Callable
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.net.encryption.scratch import scratch
@@ -37,16 +37,6 @@ send a reset, which may overtake the alert."""
 
 RECORD_BYTES_MAX = 16 << 10
 """Maximum plaintext of one record (RFC 8446, section 5.1)."""
-
-BUFFERED_BYTES_MAX = RECORD_BYTES_MAX + 512
-"""Bytes that TLS may have read and cannot decrypt yet: most of a record (RFC 8446, section 5.2)."""
-
-
-class PayloadTerms(NamedTuple):
-    """What the two Hellos of a connection have agreed; `form` is a value of `Hello.payload`."""
-
-    form: int
-    secrets: Secrets
 
 
 class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
@@ -72,13 +62,11 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side, server_name)
         self._shared = shared
-        self.payload: PayloadTerms | None = None
-        """Set by the handshake of the peer protocol."""
+        self.payload_secrets: Secrets | None = None
+        """Set by the handshake of the peer protocol, unless both sides take plain payload."""
         self._context = context
         self._protocol = protocol
         self._raw: asyncio.Transport | None = None
-        self._put: Callable[[bytes], object] | None = None
-        """Sends encrypted data; see `divert`."""
         self._certified: Certified | None = None
         self.is_open = False
         """Whether the handshake is complete."""
@@ -99,11 +87,6 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._raw = transport
-        if self.is_open:  # it moved to another event loop, and is still diverted
-            self._loop = asyncio.get_running_loop()
-            self._protocol.connection_made(self)
-            return
-        self._put = transport.write
         self._timer = Countdown(HANDSHAKE_WITHIN_S, self._time_out)
         self._continue_handshake()
 
@@ -279,13 +262,8 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self._flush()
 
     def _flush(self) -> None:
-        if self._outgoing.pending and self._put is not None:
-            self._put(self._outgoing.read())
-
-    def divert(self, put: Callable[[bytes], object]) -> None:
-        """Pass encrypted data to `put` instead of the TCP transport. `put` must send all of it in
-        order."""
-        self._put = put
+        if self._outgoing.pending and self._raw is not None:
+            self._raw.write(self._outgoing.read())
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         assert self._raw is not None

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
-from strew.net.encryption.secured import PayloadTerms, SecuredTransport
+from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import Secrets
 from strew.net.links.handshake import Handshake
 from strew.net.sockets.countdown import Countdown
@@ -77,10 +77,9 @@ class HandshakeProtocol(asyncio.Protocol):
             self._transport.pause_reading()
             if isinstance(self._transport, SecuredTransport):
                 own, peer = self._handshake.own, self._handshake.peer
-                self._transport.payload = PayloadTerms(
-                    min(own.payload, peer.payload),
-                    Secrets.of(own.nonce, peer.nonce, dialled=self._dialled),
-                )
+                if not (own.takes_plain_payload and peer.takes_plain_payload):
+                    secrets = Secrets.of(own.nonce, peer.nonce, dialled=self._dialled)
+                    self._transport.payload_secrets = secrets
             self._established(
                 self._handshake.peer, self._transport, self._handshake.rest, self._dialled
             )
@@ -115,11 +114,6 @@ class HandshakeProtocol(asyncio.Protocol):
         if self._transport is None:
             return ""
         return str((self._transport.get_extra_info("peername") or ("",))[0])
-
-    @property
-    def is_secured(self) -> bool:
-        """Whether the connection has TLS."""
-        return isinstance(self._transport, SecuredTransport)
 
     def _fail(self, error: StrewError) -> None:
         failed, self._failed = self._failed, None

@@ -180,7 +180,6 @@ class PeerLink:
         self.dialled = dialled
         self.since_s = asyncio.get_running_loop().time()
         self.owner = owner
-        self.encryption = hello.encryption
         self.is_secured = self.is_certified = False
         """Whether the link has TLS, and whether the peer showed a certificate of its own."""
         self.closed = False

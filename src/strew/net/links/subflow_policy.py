@@ -1,8 +1,8 @@
 """Gives subflows (strew.net.payload.subflows) to the far links that lost packets slow down.
 
-The sender notices that, and sends `SubflowOffer`. The peer agrees with the same message; a released
-version skips it. The end that dialled the link then dials the subflows, because the other may not
-reach it through NAT. They last as long as the link.
+The sender notices that, and sends `SubflowOffer`. The peer agrees with the same message. The end
+that dialled the link then dials the subflows, because the other may not reach it through NAT. They
+last as long as the link.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class SubflowPolicy:
                 link.data.prefer_subflows()
 
     def _offer(self, link: PeerLink) -> _Offer | None:
-        if link not in self._offers and len(self._offers) < LINKS_MAX and link.data.takes_subflows:
+        if link not in self._offers and len(self._offers) < LINKS_MAX:
             self._offers[link] = _Offer()
             link.send(SubflowOffer(0))
         return self._offers.get(link)

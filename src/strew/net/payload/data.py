@@ -1,12 +1,10 @@
 """The data connection of a link: sends and receives chunks.
 
-If it has TLS, that ends with the handshake, and encrypted slices follow
-(strew.net.encryption.slice_cipher) or plain ones, as both Hellos allow. With a released version the
-slices stay in TLS.
+If it has TLS, that ends with the handshake. Encrypted slices follow
+(strew.net.encryption.slice_cipher), or plain ones if both Hellos allow that.
 
 It begins on the main loop, and may move to a thread between two incoming chunks. The socket then
-gets a new transport there. A TLS session continues with the same keys, and a chunk that is being
-sent continues where it was.
+gets a new transport there, and a chunk that is being sent continues where it was.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.logs import Logger
-from strew.net.encryption.secured import BUFFERED_BYTES_MAX, SecuredTransport
+from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import SliceDecryptor, SliceEncryptor
 from strew.net.payload.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.net.payload.receiving import ChunkReceiver, SliceBuffer
@@ -28,7 +26,7 @@ from strew.net.payload.sending import ChunkSender, ConnectionRates
 from strew.net.payload.subflows import Subflows
 from strew.net.payload.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, SLACK_S, Window
 from strew.net.sockets.limits import RateBuckets
-from strew.protocol.codec import PAYLOAD_ENCRYPTED, PAYLOAD_PLAIN, ChunkHeader
+from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import PeerFault, Role
 from strew.tasks import Tasks
 
@@ -81,15 +79,12 @@ class DataConnection:
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
         """Take over a transport whose reading is paused. Returns a socket that stays the same on
         any loop. Raises OSError."""
-        cipher: SecuredTransport | SliceEncryptor | None = None
-        decryptor = None
+        cipher, decryptor = None, None
         if isinstance(transport, SecuredTransport):
-            cipher, terms = transport, transport.payload
-            if terms is not None and terms.form >= PAYLOAD_ENCRYPTED:
-                self._after_tls, transport, cipher = transport.leave(), transport.raw, None
-                if terms.form != PAYLOAD_PLAIN:
-                    cipher = SliceEncryptor(terms.secrets.sending)
-                    decryptor = SliceDecryptor(terms.secrets.receiving)
+            if (secrets := transport.payload_secrets) is not None:
+                cipher = SliceEncryptor(secrets.sending)
+                decryptor = SliceDecryptor(secrets.receiving)
+            self._after_tls, transport = transport.leave(), transport.raw
         self._transport = transport
         loop, buckets = asyncio.get_running_loop(), self._buckets
         sock, sent, lost = transport.get_extra_info("socket"), self._sent, self._lost
@@ -97,8 +92,7 @@ class DataConnection:
             self._sender = SecuredChunkSender(loop, sock, buckets, sent, lost, cipher)
         else:
             self._sender = ChunkSender(loop, sock, buckets, sent, lost)
-        buffered_bytes = BUFFERED_BYTES_MAX if isinstance(transport, SecuredTransport) else 0
-        self._window = Window(self._sender.socket, buckets, self._loops, buffered_bytes)
+        self._window = Window(self._sender.socket, buckets, self._loops)
         self._window.fix_buffer(rtt_s)
         self._receiver = ChunkReceiver(
             self.data_loop.pool, buckets.down, self, self._window, decryptor
@@ -143,12 +137,6 @@ class DataConnection:
 
     def set_rates(self, rates: ConnectionRates) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
-
-    @property
-    def takes_subflows(self) -> bool:
-        """Whether the connection can use subflows. Slices that stay in TLS cannot continue on
-        subflows."""
-        return not isinstance(self._transport, SecuredTransport)
 
     def add_subflow(self, sock: socket.socket, *, dialled: bool) -> None:
         """Take over the socket of a subflow. The connection then stays on its event loop."""
@@ -206,7 +194,7 @@ class DataConnection:
 
     def _consider_move(self, header: ChunkHeader, *, receives: bool) -> None:
         """Stop reading if this chunk is to be handled on a thread. The move follows when no call of
-        receiver, sender or TLS is in progress."""
+        receiver or sender is in progress."""
         if not (self._may_move and self._loops.wants_thread(header.total)):
             return
         assert self._transport is not None and self._receiver is not None
@@ -219,8 +207,7 @@ class DataConnection:
     def _leave_main(self) -> None:
         transport, receiver, sender = self._transport, self._receiver, self._sender
         assert transport is not None and receiver is not None and sender is not None
-        raw = transport.raw if isinstance(transport, SecuredTransport) else transport
-        if self._closed or raw.is_closing():
+        if self._closed or transport.is_closing():
             return
         if self._subflows is not None:
             receiver.resume()
@@ -235,8 +222,8 @@ class DataConnection:
                 sock.close()
             receiver.resume()
             return
-        raw.set_protocol(asyncio.Protocol())
-        raw.abort()
+        transport.set_protocol(asyncio.Protocol())
+        transport.abort()
         receiver.leave_loop(thread.pool)
         sender.leave_loop()
         self.data_loop, self._early = thread, []
@@ -250,13 +237,9 @@ class DataConnection:
 
     async def _connect(self, sock: socket.socket) -> None:
         """Give the socket a transport on this loop."""
-        protocol: asyncio.BaseProtocol = _TransportReady(self._on_moved)
-        if isinstance(self._transport, SecuredTransport):
-            self._transport.set_protocol(protocol)
-            protocol = self._transport
         loop = asyncio.get_running_loop()
         try:
-            await loop.connect_accepted_socket(lambda: protocol, sock)
+            await loop.connect_accepted_socket(lambda: _TransportReady(self._on_moved), sock)
         except OSError as error:
             sock.close()
             self._lost(f"data connection: {error.strerror or error}")

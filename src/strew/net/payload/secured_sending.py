@@ -9,14 +9,12 @@ must know exactly how much is unsent.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import socket
 from collections import deque
 from collections.abc import Callable
 
 from strew.net.encryption.scratch import PIECE_BYTES, scratch
-from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import SliceEncryptor
 from strew.net.payload.sending import ChunkSender
 from strew.net.sockets.limits import RateBuckets
@@ -25,8 +23,7 @@ from strew.protocol.messages import Role
 
 
 class SecuredChunkSender(ChunkSender):
-    """A ChunkSender that encrypts with a connection's TLS, or with the encryptor that follows
-    it."""
+    """A ChunkSender that encrypts its frames."""
 
     def __init__(
         self,
@@ -35,7 +32,7 @@ class SecuredChunkSender(ChunkSender):
         buckets: RateBuckets,
         sent: Callable[[ChunkHeader, bool], None],
         lost: Callable[[str], None],
-        cipher: SecuredTransport | SliceEncryptor,
+        cipher: SliceEncryptor,
     ) -> None:
         super().__init__(loop, sock, buckets, sent, lost)
         self._cipher = cipher
@@ -43,20 +40,15 @@ class SecuredChunkSender(ChunkSender):
         """Encrypted data that the socket has not taken yet."""
         self._taken: memoryview | None = None
         """The buffer that holds it."""
-        if isinstance(cipher, SecuredTransport):
-            cipher.divert(lambda data: self._encrypted.append(memoryview(data)))
 
     def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
-        cipher = self._cipher
-        if self._encrypted or type(cipher) is not SliceEncryptor:
-            return False
-        if not self._is_free(len(data)):
+        if self._encrypted or not self._is_free(len(data)):
             return False
         self._bucket.take(len(data))
         self.payload_bytes += len(data)
         try:
             self._send_encrypted(
-                cipher.encrypt_frame(pack_chunk_header(header), data, scratch.encrypted)
+                self._cipher.encrypt_frame(pack_chunk_header(header), data, scratch.encrypted)
             )
             self._await_leaving(header)
         except OSError as error:
@@ -83,7 +75,7 @@ class SecuredChunkSender(ChunkSender):
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
         # streams are few, so each may keep a whole slice while its socket is full
-        is_whole = header.role == Role.STREAMED and type(self._cipher) is SliceEncryptor
+        is_whole = header.role == Role.STREAMED
         end = head_bytes + (wanted if is_whole else min(wanted, PIECE_BYTES))
         try:
             count = os.preadv(fd, (view[head_bytes:end],), offset)
@@ -105,11 +97,7 @@ class SecuredChunkSender(ChunkSender):
     def _write(self, data: memoryview, *, is_frame: bool = False) -> None:
         """Encrypt and send. What the socket does not take is kept for the next `_flush`.
         `is_frame`: the data is a header with all of its slice."""
-        if isinstance(self._cipher, SecuredTransport):
-            self._cipher.write(data)
-            with contextlib.suppress(BlockingIOError):
-                self._flush()
-        elif is_frame:
+        if is_frame:
             head, payload = bytes(data[:CHUNK_HEADER_BYTES]), data[CHUNK_HEADER_BYTES:]
             self._send_encrypted(self._cipher.encrypt_frame(head, payload, scratch.encrypted))
         else:

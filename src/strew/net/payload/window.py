@@ -126,12 +126,8 @@ class Window:
     """The receive window of one data connection. Call `fit` at the beginning of each chunk: the
     kernel widens the window again whenever segments grow."""
 
-    def __init__(
-        self, sock: socket.socket, buckets: RateBuckets, senders: Senders, buffered_bytes: int = 0
-    ) -> None:
-        """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
+    def __init__(self, sock: socket.socket, buckets: RateBuckets, senders: Senders) -> None:
         self._sock = sock
-        self._buffered_bytes = buffered_bytes
         self._low_watermark = 1
         self._low_watermark_max = 1
         self._buckets = buckets
@@ -175,7 +171,7 @@ class Window:
     def expect(self, missing_bytes: int) -> None:
         """Have the process woken for no fewer than `missing_bytes`, which are sure to come, as far
         as the buffer allows. Must be called after each read."""
-        low_watermark = max(1, min(missing_bytes - self._buffered_bytes, self._low_watermark_max))
+        low_watermark = max(1, min(missing_bytes, self._low_watermark_max))
         if low_watermark != self._low_watermark:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, low_watermark)
             self._low_watermark = low_watermark

@@ -6,15 +6,9 @@ when the handshakes of both have succeeded. If two nodes dial each other at once
 node with the lower id dialled is kept.
 
 A connection may begin with TLS; then the first byte inside TLS decides. The node id that a peer
-claims must match its certificate, if it shows one. The state of the fleet, which the `Keyring` has,
-decides which links are admitted:
-
-    clear       plain ones too, unless the peer must encrypt
-    encrypted   plain ones only with a peer that cannot encrypt
-    locked      only those with a certificate of the authority
-
-What a peer can and must is in its Hello, which the proof of the fleet key covers. So somebody on
-the way can prevent a link, but cannot make it plain.
+claims must match its certificate, if it shows one. A port with a `Keyring` has links only with TLS,
+and in a locked fleet only with peers that have a certificate of the authority. A port without one
+has no TLS.
 
 With one port, operators open and announce one address. Chunks do not pass an HTTP library, which
 would cost several times their processor time. The price is that no reverse proxy or TLS terminator
@@ -32,9 +26,8 @@ from functools import partial
 import msgspec
 
 from strew.content.reference import Address
-from strew.errors import StrewError, UnavailableError
+from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
-from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
 from strew.net.links.handshake import Handshake
@@ -59,19 +52,17 @@ from strew.net.sockets.paths import (
     outlasts_queue,
     small_socket,
 )
-from strew.protocol.codec import (
-    CAN_ENCRYPT,
-    MUST_ENCRYPT,
-    PAYLOAD_ENCRYPTED,
-    PAYLOAD_PLAIN,
-    PREFACE,
-    Hello,
-)
+from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
-from strew.security.certificates.refusals import ONLY_TLS, is_of_unknown_authority, not_certified
+from strew.security.certificates.refusals import (
+    ONLY_TLS,
+    is_of_another_key,
+    is_of_unknown_authority,
+    not_certified,
+)
 from strew.tasks import Tasks, until_beat_s
 
 DIAL_S = 5.0
@@ -90,9 +81,6 @@ of the port's connections."""
 
 BACKLOG = 512
 
-PLAIN_PEERS_MAX = 4096
-"""Addresses remembered as having no TLS. Lower: more dials try TLS in vain first."""
-
 PATH_CHECK_S = 1.0
 """Interval between checks whether the links lose large packets."""
 
@@ -110,20 +98,8 @@ class Identity(msgspec.Struct, frozen=True):
     takes_plain_payload: bool = False
 
 
-class _NotAdmittedError(UnavailableError):
-    """The handshakes have succeeded, but such a link is not allowed."""
-
-
-class _NoTlsError(StrewError):
-    """A dial has reached a process, and its TLS handshake has failed."""
-
-    def __init__(self, error: StrewError, *, is_locked: bool) -> None:
-        super().__init__(error.message)
-        self.error, self.is_locked = error, is_locked
-
-
-class _ClosedError(UnavailableError):
-    """A plain connection has ended during the handshake, as it does at a locked port."""
+class _LockedError(DeniedError):
+    """A dial has reached a process that shows the certificate of an unknown authority."""
 
 
 class Sniffer(asyncio.Protocol):
@@ -174,7 +150,7 @@ class Sniffer(asyncio.Protocol):
         if keyring.is_hand_made:
             if not is_peer:
                 self._transport.write(ONLY_TLS)
-        elif not (keyring.is_locked and (is_peer or data[0] == FIRST_BYTE)):
+        elif not (is_peer or data[0] == FIRST_BYTE):
             return False
         self._transport.close()
         return True
@@ -198,7 +174,6 @@ class Port:
     ) -> None:
         """`threads` are for data connections."""
         self.keyring = keyring
-        self._plain_peers: BoundedMap[tuple[str, int], None] = BoundedMap(PLAIN_PEERS_MAX)
         self._identity = identity
         self._key = key
         self._owner = owner
@@ -231,8 +206,7 @@ class Port:
         """Called each time that the round trips of the links have been measured."""
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
         """Called with the address of an incoming peer connection that sent a Hello and then failed
-        to prove the fleet key, and with the error. A peer with another fleet key closes the
-        connection itself, as the dialling side is the first to see that the keys differ."""
+        to prove the fleet key, and with the error."""
 
     @property
     def buffers_wanted(self) -> bool:
@@ -271,10 +245,7 @@ class Port:
         handshake = Handshake(self._key, self._hello("", "control", b""), self._answer)
 
         def failed(error: StrewError) -> None:
-            peer = handshake.peer
-            if peer is None or self.on_failed_handshake is None:
-                return
-            if protocol.is_secured or not self._needs_tls(peer.encryption):  # else it dials again
+            if handshake.peer is not None and self.on_failed_handshake is not None:
                 self.on_failed_handshake(protocol.host, error)
 
         protocol = HandshakeProtocol(handshake, False, self._established, failed, self._own_dial)
@@ -298,38 +269,19 @@ class Port:
             self.port,
             me.zone,
             nonce,
-            signed_http=True,
-            encryption=self._encryption,
-            payload=PAYLOAD_PLAIN if me.takes_plain_payload else PAYLOAD_ENCRYPTED,
+            me.takes_plain_payload,
         )
 
-    @property
-    def _encryption(self) -> int:
-        if self.keyring is None or self.keyring.is_hand_made:
-            return 0
-        return CAN_ENCRYPT if self.keyring.state == "clear" else MUST_ENCRYPT
-
-    def _needs_tls(self, theirs: int) -> bool:
-        """Whether a link to a peer whose Hello has this `encryption` must not be plain."""
-        ours = self._encryption
-        return min(ours, theirs) >= CAN_ENCRYPT and max(ours, theirs) >= MUST_ENCRYPT
-
-    def _admits(self, encryption: int, *, is_secured: bool, is_certified: bool) -> bool:
-        if self.keyring is not None and self.keyring.is_locked:
-            return is_certified
-        return is_secured or not self._needs_tls(encryption)
-
-    def _admits_link(self, link: PeerLink) -> bool:
-        return self._admits(
-            link.encryption, is_secured=link.is_secured, is_certified=link.is_certified
-        )
+    def _admits(self, *, is_certified: bool) -> bool:
+        return is_certified or self.keyring is None or not self.keyring.is_locked
 
     def replace_links(self) -> None:
-        """Replace the links that the fleet's new state does not admit."""
-        for link in [link for link in self.links.values() if not self._admits_link(link)]:
-            link.lose("replaced by a link with better protection")
-            if link.port:
-                self._tasks.start(self._redial(link.host, link.port))
+        """Replace the links that a lock of the fleet does not admit."""
+        for link in list(self.links.values()):
+            if not self._admits(is_certified=link.is_certified):
+                link.lose("replaced by a link with better protection")
+                if link.port:
+                    self._tasks.start(self._redial(link.host, link.port))
 
     def _answer(self, theirs: Hello) -> Hello:
         return self._hello(theirs.session, theirs.channel, secrets.token_bytes(32))
@@ -342,31 +294,15 @@ class Port:
         UnavailableError: no answer in time, or no connection. DeniedError: another fleet key.
         ProtocolError: not a strew node, or another protocol version.
         """
-        keyring = self.keyring
-        if keyring is None:
-            return await self._dial(host, port, is_tls=False)
-        if keyring.state == "clear" or (
-            keyring.takes_derived and (host, port) in self._plain_peers
-        ):
-            with contextlib.suppress(_NotAdmittedError, _ClosedError):
-                return await self._dial(host, port, is_tls=False)
-            self._plain_peers.pop((host, port), None)
         try:
-            return await self._dial(host, port, is_tls=True)
-        except _NoTlsError as failure:
-            error, is_locked = failure.error, failure.is_locked
-        if is_locked and keyring.files is None:
-            if await keyring.certify(Address(host, port)):
-                return await self.dial(host, port)
-            raise not_certified(f"{host}:{port}")
-        if keyring.takes_derived and not is_locked:
-            with contextlib.suppress(_NotAdmittedError, _ClosedError):
-                link = await self._dial(host, port, is_tls=False)
-                self._plain_peers[host, port] = None
-                return link
-        raise error
+            return await self._dial(host, port)
+        except _LockedError:
+            assert self.keyring is not None
+            if not await self.keyring.certify(Address(host, port)):
+                raise not_certified(f"{host}:{port}") from None
+        return await self.dial(host, port)
 
-    async def _dial(self, host: str, port: int, *, is_tls: bool) -> PeerLink:
+    async def _dial(self, host: str, port: int) -> PeerLink:
         session = secrets.token_hex(8)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
@@ -379,7 +315,7 @@ class Port:
 
         async with Tasks() as tasks:
             for channel in ("control", "data"):
-                tasks.start(self._dial_one(host, port, session, channel, future, allow, is_tls))
+                tasks.start(self._dial_one(host, port, session, channel, future, allow))
             try:
                 async with timeout:
                     return await future
@@ -404,7 +340,6 @@ class Port:
         channel: str,
         future: asyncio.Future[PeerLink],
         allow: Callable[[float], None],
-        is_tls: bool,
     ) -> None:
         """Open one connection of a link. If that fails, `future` gets the error. `allow` gets the
         time that the dial has earned beyond DIAL_S."""
@@ -415,10 +350,15 @@ class Port:
                 future.set_exception(error)
 
         def refused(error: StrewError) -> None:
-            if self.keyring is not None and secured is not None and not secured.is_open:
-                error = _NoTlsError(error, is_locked=is_of_unknown_authority(secured.failure))
-            elif self.keyring is not None and not is_tls and isinstance(error, UnavailableError):
-                error = _ClosedError(error.message)
+            keyring = self.keyring
+            if keyring is not None and secured is not None:
+                if keyring.files is None and is_of_unknown_authority(secured.failure):
+                    error = _LockedError(error.message)
+                elif keyring.takes_derived and is_of_another_key(secured.failure):
+                    error = DeniedError(
+                        "peer has a different fleet key",
+                        hint="use the same --fleet-key on all machines of a fleet",
+                    )
             failed(error)
 
         protocol: asyncio.BaseProtocol
@@ -428,7 +368,7 @@ class Port:
         socket_for = partial(self._paths.socket_for, now=loop.time()) if is_data else small_socket
         try:
             secured = None
-            if is_tls:
+            if self.keyring is not None:
                 protocol = secured = self._secured(protocol)
                 secured.on_open = partial(allow, HANDSHAKE_S)
             sock = await connected(host, port, socket_for)
@@ -493,7 +433,7 @@ class Port:
             self._paths.note(link.host, loop.time())
             link.send(NarrowPath(0))
             link.lose(f"large packets are lost on the way to {link.host}")
-            if link.port:  # a released version ignores that, and would dial with large segments
+            if link.port:  # that message may be lost, and the peer would dial with large segments
                 self._tasks.start(self._redial(link.host, link.port))
         self._rerouting.look(loop.time())
         self.on_path_check()
@@ -539,15 +479,15 @@ class Port:
     ) -> None:
         """Take over a connection that has finished its handshake. The second one of a dial
         completes the link."""
-        is_secured, is_certified = _protection_of(transport)
+        is_certified = _is_certified(transport)
         if hello.channel == "stripe":
             self._add_subflow(hello, transport, rest, dialled)
             return
-        if not self._admits(hello.encryption, is_secured=is_secured, is_certified=is_certified):
+        if not self._admits(is_certified=is_certified):
             transport.close()
             dial = self._dials.get(hello.session) if dialled else None
             if dial is not None and not dial.done():
-                dial.set_exception(_NotAdmittedError("the link has too little protection"))
+                dial.set_exception(UnavailableError("the link has too little protection"))
             return
         key = (hello.node, hello.session)
         other = self._half_open.pop(key, None)
@@ -559,7 +499,7 @@ class Port:
             self._half_open[key] = (hello, transport, rest)
             asyncio.get_running_loop().call_later(HANDSHAKE_S, self._expire, key, transport)
             return
-        is_alike = _protection_of(other[1]) == (is_secured, is_certified)
+        is_alike = _is_certified(other[1]) == is_certified
         if other[0].channel == hello.channel or other[0].epoch != hello.epoch or not is_alike:
             transport.abort()
             other[1].abort()
@@ -572,7 +512,7 @@ class Port:
         if (zone := certified_zone(transport)) is not None:
             hello = msgspec.structs.replace(hello, zone=zone)
         link = PeerLink(hello, host, dialled, self._owner, self._encoder, self._link_closed)
-        link.is_secured, link.is_certified = is_secured, is_certified
+        link.is_secured, link.is_certified = self.keyring is not None, is_certified
         link.tunnel_rtt_s = self.tunnels.get((host, port))
         future = self._dials.get(hello.session) if dialled else None
         if not self._replaces(link):
@@ -608,7 +548,7 @@ class Port:
         if (
             link is not None
             and (link.epoch, link.session, link.dialled) == (hello.epoch, hello.session, dialled)
-            and (link.is_secured, link.is_certified) == _protection_of(transport)
+            and link.is_certified == _is_certified(transport)
             and not rest
         ):
             self.subflow_policy.add(link, transport)
@@ -669,10 +609,9 @@ def _close_if_failed(transport: asyncio.Transport, dial: asyncio.Future[PeerLink
         transport.abort()
 
 
-def _protection_of(transport: asyncio.Transport) -> tuple[bool, bool]:
-    """Whether a connection has TLS, and whether the peer has shown a certificate of its own."""
-    is_certified = transport.get_extra_info(CERTIFIED) is not None
-    return isinstance(transport, SecuredTransport), is_certified
+def _is_certified(transport: asyncio.Transport) -> bool:
+    """Whether the peer has shown a certificate of its own."""
+    return transport.get_extra_info(CERTIFIED) is not None
 
 
 def _raw(transport: asyncio.Transport) -> asyncio.Transport:

@@ -3,8 +3,9 @@
 They are the same on all machines, and prove what the fleet key proves: that a server is a member.
 They say nothing about which one. Clients show no certificate; they prove the fleet key inside TLS.
 
-There are two. Released versions know only the one with Ed25519 (RFC 8410), which some systems'
-policies leave out of TLS. The other has P-256, which every TLS 1.3 has (RFC 8446, section 9.1).
+There are two, and a token may pin either. One has Ed25519 (RFC 8410), which some systems' policies
+leave out of TLS. The other has P-256, which every TLS 1.3 has (RFC 8446, section 9.1).
+
 Both are self-signed and have no end, so a wrong clock does not matter. Their few fields are written
 here (RFC 5280, section 4.1), because loading `cryptography.x509` would slow down every command.
 """

@@ -28,9 +28,8 @@ from strew.security.certificates import derived
 from strew.security.certificates.identity import TRACKER_HOST, Certified
 from strew.security.certificates.pem import TlsBytes, TlsFiles
 
-FleetState = Literal["clear", "encrypted", "locked"]
-"""The state of a fleet, which only moves on in this order. In a clear fleet, links between nodes
-are plain."""
+FleetState = Literal["encrypted", "locked"]
+"""The state of a fleet. A lock cannot be undone."""
 
 Certify = Callable[[Address], Awaitable[TlsFiles | TlsBytes | None]]
 """Gets a command its certificate for the locked fleet at an address. Raises StrewError."""
@@ -120,7 +119,7 @@ class Keyring:
 
     @property
     def derived(self) -> bytes:
-        """The derived certificate that all versions know, in DER; empty without a key."""
+        """The derived certificate with Ed25519, in DER; empty without a key."""
         return self._derived[0].certificate if self._derived else b""
 
     @property
@@ -133,9 +132,9 @@ class Keyring:
         """What the tokens of this process pin if it has no authority."""
         return self._usable[0].pin
 
-    def move_to(self, state: FleetState) -> None:
-        """Use the contexts of another state for new connections."""
-        self.state, self._client = state, None
+    def lock(self) -> None:
+        """Use the contexts of a locked fleet for new connections."""
+        self.state, self._client = "locked", None
 
     def use(self, files: TlsFiles | TlsBytes) -> None:
         """Take an own certificate. Raises ConfigurationError, and changes nothing, if its parts do

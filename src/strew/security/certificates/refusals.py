@@ -5,7 +5,6 @@ section 4.4.2). So a refusal appears as an alert at the first read. A port witho
 with anything.
 """
 
-import os
 import re
 import ssl
 
@@ -43,12 +42,15 @@ _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "PACKE
 _NO_ISSUER = (19, 20)
 """X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
+_SELF_SIGNED = 18
+"""X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT."""
+
 _WORDS = re.compile(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
 """OpenSSL's own words in the text of Python's errors."""
 
-NO_HANDSHAKE = (
-    "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out Ed25519, which an earlier "
-    "release needs, or something on the way changes the traffic"
+_NO_HANDSHAKE = (
+    "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out P-256, or something on "
+    "the way changes the traffic"
 )
 
 NEEDS_TOKEN = (
@@ -93,14 +95,6 @@ def refusal(error: BaseException, whence: str) -> PeerError | None:
     return None
 
 
-def reason_of(error: BaseException) -> str:
-    """Why a handshake has failed, in the words of OpenSSL or of the system."""
-    cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", error)
-    if isinstance(cause, ssl.SSLError) or not isinstance(cause, OSError):
-        return _words_in(str(cause))
-    return os.strerror(cause.errno) if cause.errno else "the other end closed the connection"
-
-
 def _words_in(text: str) -> str:
     return found[1] if (found := _WORDS.search(text)) else text[:160]
 
@@ -112,10 +106,16 @@ def is_of_unknown_authority(error: BaseException | None) -> bool:
     return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _NO_ISSUER
 
 
-def is_refused_here(error: BaseException) -> bool:
-    """Whether the peer's certificate is of a known authority, but was evicted or is another's."""
+def is_of_another_key(error: BaseException | None) -> bool:
+    """Whether the peer has shown an unknown certificate that is self-signed, as those are that
+    follow from another fleet key."""
     error = getattr(error, "certificate_error", error)
-    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == 0
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _SELF_SIGNED
+
+
+def is_plain_answer(error: BaseException) -> bool:
+    """Whether the peer has answered a TLS handshake with something else."""
+    return any(part in str(getattr(error, "os_error", error)) for part in _PLAIN)
 
 
 def not_certified(whence: str) -> DeniedError:
@@ -138,9 +138,8 @@ def without_pin(error: DeniedError, token: str, whence: str) -> DeniedError:
     if error.hint != NEEDS_TOKEN or not is_token(token) or pin_of(token):
         return error
     return DeniedError(
-        f"{whence} is locked, and token {id_of(token)} cannot verify it: the token is of an "
-        "earlier version of strew or of a fleet with hand-made certificates, or its end is "
-        "mistyped",
+        f"{whence} is locked, and token {id_of(token)} cannot verify it: the token was made "
+        "without a pin, as in a fleet with hand-made certificates, or its end is mistyped",
         hint="make a new one with 'strew token new', or give --tls-ca, --tls-cert and --tls-key",
     )
 
@@ -163,10 +162,9 @@ def _from_alert(text: str, whence: str) -> PeerError:
     if any(part in text for part in _PLAIN):
         return DeniedError(
             f"{whence} does not use TLS: {_words_in(text)}",
-            hint="perhaps it runs an older strew, which you have to upgrade, or another profile: "
-            "use the same --profile for all processes of a fleet",
+            hint="check the address; a proxy may be answering, and must pass TCP on unchanged",
         )
-    hint = NO_HANDSHAKE if "HANDSHAKE_FAILURE" in text or "SIGNATURE" in text else "try again"
+    hint = _NO_HANDSHAKE if "HANDSHAKE_FAILURE" in text or "SIGNATURE" in text else "try again"
     return UnavailableError(f"{whence}: TLS failed: {_words_in(text)}", hint=hint)
 
 
