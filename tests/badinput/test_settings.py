@@ -27,7 +27,7 @@ FILES: dict[str, tuple[bytes, str]] = {
     "no TOML": (b"rate-up: 10M", "not valid TOML"),
     "half a text": (b"zone = 'a", "not valid TOML"),
     "binary": (bytes(range(256)), "not a text file in UTF-8"),
-    "a program": (b"\x7fELF\x02\x01\x01\x00", "not valid TOML"),
+    "a program": (b"\x7fELF\x02\x01\x01\x00", "not a text file in UTF-8"),
     "half of UTF-16": ("zone = 'ä'".encode("utf-16")[:-1], "not a text file in UTF-8"),
     "deep lists": (b"follow = " + b"[" * 20_000, "nested too deeply"),
     "more than 1 MiB": (b"# " + b"x" * (1 << 20), "larger than"),

@@ -185,9 +185,6 @@ SAVED = {
     "as it is": lambda text: text.encode(),
     "with a mark": lambda text: b"\xef\xbb\xbf" + text.encode(),
     "lines of Windows": lambda text: text.replace("\n", "\r\n").encode(),
-    "as PowerShell's >": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
-    "UTF-16, the other way round": lambda text: b"\xfe\xff" + text.encode("utf-16-be"),
 }
 
 

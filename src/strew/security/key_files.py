@@ -6,7 +6,7 @@ from pathlib import Path
 
 from strew.errors import ConfigurationError, DiskError, UsageError, quoted
 from strew.logs import Logger
-from strew.security.certificates.files import private_bytes
+from strew.security.certificates.files import private_pem
 from strew.security.trust.anchors import KEY_BYTES, PREFIX, PublicKey
 from strew.security.trust.keys import SigningKey, public_key_from_pem
 from strew.store.system.linking import link_or_copy
@@ -25,7 +25,7 @@ _log = Logger(__name__)
 def read_signing_key(path: Path) -> SigningKey:
     """Read a private key. Raises ConfigurationError if the file is missing, invalid, or readable
     for other users."""
-    pem = _plain(private_bytes(path, "'strew key new FILE' makes one"))
+    pem = private_pem(path, "'strew key new FILE' makes one")
     try:
         return SigningKey.from_pem(pem)
     except ConfigurationError as error:
@@ -85,29 +85,21 @@ def read_public_key(text: str) -> PublicKey:
     path = expanded(text)
     try:
         with path.open("rb") as file:
-            pem = _plain(file.read(KEY_FILE_BYTES_MAX))
+            content = decode_text(file.read(KEY_FILE_BYTES_MAX), path, UsageError)
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or "no such file"
         raise UsageError(
             f"{quoted(text)} is neither a public key nor a key file: {reason}",
             hint="a public key is written ed25519:...; 'strew key new FILE' makes a file",
         ) from None
-    if b"PRIVATE KEY" in pem:
+    if "PRIVATE KEY" in content:
         return read_signing_key(path).public
     try:
-        if pem.startswith(PREFIX.encode()):  # the output of `strew key new`
-            return PublicKey.parse(pem.decode("utf-8", "replace").strip())
-        return public_key_from_pem(pem)
+        if content.startswith(PREFIX):  # the output of `strew key new`
+            return PublicKey.parse(content.strip())
+        return public_key_from_pem(content.encode())
     except UsageError as error:
         raise UsageError(f"{quoted(text)}: {error.message}", hint=error.hint) from None
-
-
-def _plain(pem: bytes) -> bytes:
-    """Convert a PEM file to UTF-8."""
-    try:
-        return decode_text(pem).encode()
-    except UnicodeDecodeError:
-        return pem  # not a key; the caller reports it
 
 
 def own_public_key(folder: Path, sign_with: Path | None = None) -> PublicKey | None:

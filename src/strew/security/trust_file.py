@@ -89,13 +89,13 @@ class TrustFile:
         if len(raw) > FILE_BYTES_MAX:
             raise self._bad(f"larger than {FILE_BYTES_MAX} bytes")
         try:
-            file = msgspec.json.decode(decode_text(raw), type=_File)
+            file = msgspec.json.decode(decode_text(raw, self.path), type=_File)
             if file.form != FORM:
                 raise self._bad(f"format {file.form}; this version of strew supports {FORM}")
             anchors = tuple(
                 Anchor(PublicKey.parse(entry.key), entry.pattern) for entry in file.trusted
             )
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except msgspec.DecodeError as error:
             raise self._bad(str(error)) from None
         except UsageError as error:
             raise self._bad(error.message) from None

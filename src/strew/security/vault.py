@@ -44,6 +44,7 @@ from strew.security.fleet_state import (
 from strew.store.system import reserve
 from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
+from strew.store.system.textfile import decode_text
 
 ADMIN_FILE = "admin.token"
 
@@ -328,7 +329,8 @@ class Vault:
 
 
 def read_token(path: Path) -> str | None:
-    """The token in a file; None if there is none that this user can read."""
+    """The token in a file; None if there is none that this user can read. Raises
+    ConfigurationError if the file is not in UTF-8."""
     try:
         return _token_in(path)
     except OSError:
@@ -336,10 +338,11 @@ def read_token(path: Path) -> str | None:
 
 
 def _token_in(path: Path) -> str | None:
-    """Read the token in a file; None if the file is missing or has no token. Raises OSError."""
+    """Read the token in a file; None if the file is missing or has no token. Raises OSError,
+    and ConfigurationError if it is not in UTF-8."""
     try:
-        text = path.read_text("ascii").strip()
-    except (FileNotFoundError, UnicodeDecodeError):
+        text = decode_text(path.read_bytes(), path).strip()
+    except FileNotFoundError:
         return None
     return text if is_token(text) else None
 

@@ -34,7 +34,7 @@ from strew.settings.secret import (
 )
 from strew.settings.setting import Setting, parse_listen, variable_for
 from strew.settings.settings import NODE_PORT, TRACKER_PORT, Settings
-from strew.store.system.textfile import decode_text, expanded
+from strew.store.system.textfile import expanded
 
 CONFIG_FILE_MAX_BYTES = 1 << 20
 """A configuration file has a few hundred bytes; a larger one is probably the wrong file."""
@@ -130,7 +130,7 @@ def load(
     without a home folder."""
     environ = os.environ if environ is None else environ
     file = _find_file(config_path, environ)
-    text = _read_text(file) if file else ""
+    text = read_small(file, CONFIG_FILE_MAX_BYTES, "settings file") if file else ""
     written = _from_file(file, text) if file else {}
     of_file = [written.pop(role, {}), written.pop("", {})]
     layers = [
@@ -380,15 +380,6 @@ _TOML_TYPES: dict[type, str] = {
     dict: "a table",
     list: "a list",
 }
-
-
-def _read_text(path: Path) -> str:
-    try:
-        return decode_text(read_small(path, CONFIG_FILE_MAX_BYTES, "settings file"))
-    except UnicodeDecodeError:
-        raise ConfigurationError(
-            f"{path}: not a text file in UTF-8", hint="save it as UTF-8"
-        ) from None
 
 
 def _parse_toml(path: Path, text: str) -> dict[str, Any]:

@@ -83,15 +83,12 @@ def read_database(text: str) -> str:
 
 
 def read_secret(path: Path, label: str) -> str:
-    """The content of a file with one line; empty if it is not text. Raises ConfigurationError."""
-    try:
-        return decode_text(read_small(path, SECRET_FILE_MAX_BYTES, label)).strip(_AROUND)
-    except UnicodeDecodeError:
-        return ""
+    """The content of a file with one line. Raises ConfigurationError."""
+    return read_small(path, SECRET_FILE_MAX_BYTES, label).strip(_AROUND)
 
 
-def read_small(path: Path, max_bytes: int, label: str) -> bytes:
-    """The content of a file that exists. Raises ConfigurationError."""
+def read_small(path: Path, max_bytes: int, label: str) -> str:
+    """The text of a file that exists. Raises ConfigurationError."""
     try:
         if not path.is_file():
             rule = "is not a file" if path.exists() else "does not exist"
@@ -107,7 +104,7 @@ def read_small(path: Path, max_bytes: int, label: str) -> bytes:
         ) from None
     if len(raw) > max_bytes:
         raise ConfigurationError(f"{label} {str(path)!r} is larger than {max_bytes} bytes")
-    return raw
+    return decode_text(raw, path)
 
 
 def _content(text: str, label: str, unknown: Callable[[], UsageError]) -> tuple[str, Path]:

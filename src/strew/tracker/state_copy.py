@@ -89,7 +89,7 @@ def opened(location: str, *, is_source: bool) -> Iterator[StateLocation]:
     `state`. Raises NotFoundError if the source has no state; DiskError while a tracker uses the
     folder."""
     if "://" not in location and Path(location).is_file():
-        location = decode_text(Path(location).read_bytes()).strip()
+        location = decode_text(Path(location).read_bytes(), location).strip()
     if "://" in location:
         from strew.tracker.postgres.state_copy import DatabaseLocation
 

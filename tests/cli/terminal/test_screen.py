@@ -79,11 +79,11 @@ def test_no_color_takes_the_colours_and_not_the_place(
     assert "\x1b[32m" not in stream.getvalue() and "\x1b[1F" in stream.getvalue()
 
 
-def test_a_terminal_without_blocks_gets_what_it_can_show(clock: Clock) -> None:
+def test_a_terminal_without_blocks_gets_as_many_columns(clock: Clock) -> None:
     stream = Terminal()
     stream.encoding = "ascii"  # type: ignore[misc]
     Screen(stream, clock).draw([(("██▌·· 1.0 × …", ""),)])
-    assert stream.getvalue().replace("\x1b", "").isascii()
+    assert "????? 1.0 ? ?\x1b" in stream.getvalue()
 
 
 def test_more_lines_than_the_terminal_has_are_left_out(

@@ -14,7 +14,6 @@ from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import (
     Line,
-    ascii_only,
     bar,
     columns_of,
     cut,
@@ -170,12 +169,6 @@ def test_colour_is_left_out_where_it_is_not_wanted() -> None:
 
 def test_what_came_from_outside_cannot_move_the_cursor() -> None:
     assert "\x1b" not in one_line("rack\x1b[2J\r\n7")
-
-
-def test_plain_terminals_get_as_many_columns_without_blocks() -> None:
-    text = "███▌···  → 1.02 × file…"
-    assert ascii_only(text).isascii()
-    assert len(ascii_only(text)) == len(text)
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ def hosts_in(folder: Path, text: str | bytes, name: str = "hosts") -> list[str]:
     [
         b"a\nb1\nb2",
         b"\xef\xbb\xbfa\r\n\r\n  b1\t\r\nb2\r\na\r\n",
-        "a\r\nb[1-2]\r\n".encode("utf-16"),
+        b"a\r\nb[1-2]\r\n",
         "a\u00a0\rb1\rb2\r".encode(),
         b"# the hosts\na  # it's the first\n#old\n; older\nb1, b2\n",
         b"a,b[1-2]\n",

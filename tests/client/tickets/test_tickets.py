@@ -43,12 +43,12 @@ def test_a_ticket_that_is_cut_or_mistyped_is_refused_and_not_repeated() -> None:
             parse_ticket(wrong)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_standard_input_is_read_to_the_end_of_the_ticket(encoding: str) -> None:
     text = TICKET.text
     stream = io.BytesIO(f"\r\n{text[:80]}\r\n  {text[80:]}\r\nmore\n".encode(encoding))
     assert parse_ticket(read_reference(stream)) == parse_ticket(f"\ufeff{text}") == TICKET
-    assert stream.read().replace(b"\0", b"") == b"more\n"
+    assert stream.read() == b"more\n"
     for first, rest in (("app:1", "\nmore"), (text[:80], "\n\nmore")):
         assert read_reference(io.BytesIO((first + rest).encode(encoding))) == first
 

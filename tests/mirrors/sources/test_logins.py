@@ -26,7 +26,7 @@ def found(tmp_path, written, image="ghcr.io/org/app", encoding="utf-8"):
     return login_of_machine(parse_image(image).repository, {"DOCKER_CONFIG": str(tmp_path)})
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     ("key", "entry", "image"),
     [

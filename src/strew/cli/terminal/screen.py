@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import TextIO
 
 from strew import clocks
-from strew.cli.terminal.text import Line, ascii_only, rendered, wants_colour
+from strew.cli.terminal.text import Line, rendered, wants_colour
 from strew.client.output.terminal import LOAN
 
 TERMINAL_INTERVAL_S = 0.2
@@ -31,7 +31,6 @@ class Screen:
         dumb = os.environ.get("TERM") == "dumb"
         self.live = stream is not None and stream.isatty() and not dumb
         self._colour = stream is not None and wants_colour(stream)
-        self._blocks = stream is None or _has_blocks(stream)
         self._drawn_s: float | None = None
         self._drawn_lines = 0
         self._loans = LOAN.count
@@ -79,14 +78,15 @@ class Screen:
         self._drawn_lines = 0
 
     def _text(self, line: Line, columns: int | None) -> str:
-        text = rendered(line, columns, colour=self._colour)
-        return text if self._blocks else ascii_only(text)
+        return rendered(line, columns, colour=self._colour)
 
     def _write(self, text: str) -> None:
         if self.stream is None:
             return
+        encoding = self.stream.encoding or "utf-8"
         try:
-            self.stream.write(text)
+            # The stream's own escapes would be wider than the characters, and wrap the lines.
+            self.stream.write(text.encode(encoding, "replace").decode(encoding))
             self.stream.flush()
         except (BrokenPipeError, ValueError):
             self.stream = None  # the reader is gone; the transfer continues
@@ -99,12 +99,3 @@ def terminal_size(stream: TextIO | None) -> os.terminal_size:
     except (OSError, ValueError):
         size = os.terminal_size((0, 0))
     return os.terminal_size((size.columns or 80, size.lines or 24))
-
-
-def _has_blocks(stream: TextIO) -> bool:
-    """Whether the encoding has block characters and arrows."""
-    try:
-        "█▁→…×·".encode(stream.encoding or "ascii")
-    except (UnicodeError, LookupError):
-        return False
-    return True

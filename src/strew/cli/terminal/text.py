@@ -100,14 +100,6 @@ def rendered(line: Line, columns: int | None, *, colour: bool) -> str:
     return "".join(pieces)
 
 
-def ascii_only(text: str) -> str:
-    """Replace blocks, arrows and dots by ASCII characters of the same width."""
-    return text.translate(_ASCII)
-
-
-_ASCII = str.maketrans("█▉▊▋▌▐▍▎▏▁▂▃▄▅▆▇▀·→…×", '######---__..-==".>~x')
-
-
 def wants_colour(stream: TextIO, environ: Mapping[str, str] = os.environ) -> bool:
     """Whether to use colours: on a terminal, unless NO_COLOR is set (no-color.org)."""
     return stream.isatty() and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb"

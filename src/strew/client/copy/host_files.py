@@ -92,11 +92,10 @@ def _lines_of(path: Path) -> dict[int, str]:
             raw = file.read(FILE_BYTES_MAX + 1)
         if len(raw) > FILE_BYTES_MAX:
             raise UsageError(f"{str(path)!r} is too large for a list of hosts")
-        lines = decode_text(raw).split("\n")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "not a text file in UTF-8 or UTF-16"
+        lines = decode_text(raw, path, UsageError).split("\n")
+    except OSError as error:
         raise UsageError(
-            f"{str(path)!r}: {reason}", hint="it lists one host on each line"
+            f"{str(path)!r}: {error.strerror}", hint="it lists one host on each line"
         ) from None
     for number, line in enumerate(lines, 1):
         if len(line) > LINE_CHARS_MAX:

@@ -17,6 +17,7 @@ from strew.client.copy.hosts import check_count, expand_hosts, is_host
 from strew.client.output.text import first_few
 from strew.content.reference import Address
 from strew.errors import UsageError, quoted
+from strew.store.system.textfile import decode_text
 
 SECTION: Final = re.compile(r"""\[([^:\]\s,"']+)(?::([a-zA-Z]\w*))?\]\s*(?:#.*)?""")
 
@@ -211,7 +212,7 @@ class Inventory:
         unapplied = []
         for path in self._files_beside(folder):
             try:
-                text = path.read_text("utf-8", "replace")
+                text = decode_text(path.read_bytes(), path, UsageError)
             except OSError as error:
                 raise _unreadable(path, error) from None
             if text.startswith("$ANSIBLE_VAULT"):

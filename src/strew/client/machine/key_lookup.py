@@ -162,13 +162,13 @@ def serving_key(settings: Settings) -> FleetKey:
 def read_key(path: Path) -> FleetKey | None:
     """Read a key file; None if it does not exist or is not readable by this user."""
     try:
-        text = decode_text(path.read_bytes()).strip()
+        text = decode_text(path.read_bytes(), path).strip()
     except (FileNotFoundError, PermissionError, NotADirectoryError):
         return None
-    except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "it is not text"
+    except OSError as error:
         raise ConfigurationError(
-            f"key file {str(path)!r} cannot be read: {reason}", hint="restore it, or choose another"
+            f"key file {str(path)!r} cannot be read: {error.strerror}",
+            hint="restore it, or choose another",
         ) from None
     try:
         return FleetKey.parse(text)

@@ -14,7 +14,6 @@ It is `ticket+` and these bytes in base64url (RFC 4648, section 5):
 
 import base64
 import binascii
-import codecs
 import ipaddress
 import re
 import struct
@@ -34,8 +33,7 @@ from strew.store.system.textfile import decode_text
 PREFIX: Final = TICKET_PREFIX
 
 INPUT_BYTES_MAX: Final = 4096
-"""The most input that is read for a reference. It is far more than the longest reference, or a
-ticket in UTF-16."""
+"""The most input that is read for a reference. It is far more than the longest reference."""
 
 HOSTS_MAX: Final = 8
 """Addresses of the sharing machine in one ticket. Each makes it longer, and is tried by all."""
@@ -72,18 +70,12 @@ class Ticket(msgspec.Struct, frozen=True):
 
 
 def read_reference(stream: BinaryIO) -> str:
-    """The reference or the ticket at the start of a stream, as any editor saves it. No line after
-    it is read, as the stream may stay open. A damaged ticket ends at an empty line."""
+    """The reference or the ticket at the start of a stream. No line after it is read, as the
+    stream may stay open. A damaged ticket ends at an empty line. Raises UsageError."""
     raw, text = b"", ""
     while line := stream.readline(INPUT_BYTES_MAX - len(raw)):
         raw += line
-        if raw.startswith(codecs.BOM_UTF16_LE) and len(raw) % 2:
-            raw += stream.read(1)  # the second byte of the line feed
-        before = text
-        try:
-            text = decode_text(raw).strip()
-        except UnicodeDecodeError:
-            raise UsageError("standard input is not text", hint="give a ticket or a name") from None
+        before, text = text, decode_text(raw, "standard input", UsageError).strip()
         if text.strip("`") and (text == before or not is_ticket(text) or _is_whole(text)):
             break
         if len(raw) >= INPUT_BYTES_MAX:

@@ -21,6 +21,7 @@ from pathlib import Path
 from strew import clocks
 from strew.errors import ConfigurationError, DiskError, InputChangedError, InUseError
 from strew.store.system.posix import disk_error, sync_folder
+from strew.store.system.textfile import decode_text
 
 FILE_BYTES_MAX = 1 << 20
 """The size limit of a configuration file, which usually has a few kilobytes."""
@@ -80,14 +81,7 @@ class RuntimeFiles:
         """The content without a byte order mark; None if there is no such file."""
         real = self.real(path)
         raw = self._new[real] if real in self._new else self._on_disk(real)
-        if not isinstance(raw, bytes):
-            return None
-        try:
-            if b"\0" not in raw:
-                return raw.decode("utf-8-sig")
-        except UnicodeDecodeError:
-            pass
-        raise ConfigurationError(f"{real}: not a text file in UTF-8", hint="save it as UTF-8")
+        return decode_text(raw, real, newline="") if isinstance(raw, bytes) else None
 
     def has(self, path: Path, part: str) -> bool:
         """Whether a file on the disk contains this, whatever else is in it."""

@@ -38,7 +38,7 @@ from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
 from strew.security.access.tokens import PIN_BYTES
 from strew.security.certificates.files import (
     is_there,
-    private_bytes,
+    private_pem,
     public_bytes,
     write_private,
     write_public,
@@ -188,7 +188,7 @@ class Authority:
 
     @classmethod
     def _load(cls, key_path: Path, path: Path, hint: str) -> "Authority":
-        return cls.parse(private_bytes(key_path, hint), public_bytes(path, hint), key_path, path)
+        return cls.parse(private_pem(key_path, hint), public_bytes(path, hint), key_path, path)
 
     @classmethod
     def parse(cls, key_pem: bytes, pem: bytes, key_path: Path, path: Path) -> "Authority":
@@ -363,7 +363,7 @@ class Authority:
             return {}
         hint = "each line must have a peer id and a unix time: correct it"
         until_s: dict[str, float] = {}
-        for line in public_bytes(path, hint).decode("utf-8", "replace").splitlines():
+        for line in public_bytes(path, hint).decode().splitlines():
             try:
                 peer, at_s = line.split()[:2]
                 until_s[peer] = float(at_s)

@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from strew.errors import ConfigurationError, DeniedError
 from strew.security.certificates.authority import pem_of
 from strew.security.certificates.eviction import Evictions, evictable
-from strew.security.certificates.files import private_bytes, public_bytes
+from strew.security.certificates.files import private_pem, public_bytes
 from strew.security.certificates.identity import Certified
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import UNREADABLE, certified_by
@@ -48,7 +48,7 @@ def load(
     authorities = _certificates(files.ca, public_bytes(files.ca, hint))
     raw = public_bytes(files.certificate, hint) if renewed is None else renewed
     chain = _certificates(files.certificate, raw)
-    own, key_pem = chain[0], private_bytes(files.key, hint)
+    own, key_pem = chain[0], private_pem(files.key, hint)
     _check_key(files, own, key_pem)
     _check_dates(files.certificate, own, now)
     _check_purpose(files.certificate, own)

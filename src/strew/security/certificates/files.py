@@ -6,6 +6,7 @@ import stat
 from pathlib import Path
 
 from strew.errors import ConfigurationError, DiskError
+from strew.store.system.textfile import decode_text
 
 FILE_BYTES_MAX = 1 << 20
 """The largest file that is read. A list of public CAs has some 200 KiB; a larger file is the wrong
@@ -28,8 +29,9 @@ def is_there(path: Path) -> bool:
 
 
 def public_bytes(path: Path, hint: str) -> bytes:
-    """Read a file. Raises ConfigurationError with `hint` if that fails."""
-    return _read(path, hint)[0]
+    """Read a text file, without its byte order mark. Raises ConfigurationError, with `hint` if it
+    cannot be read."""
+    return decode_text(_read(path, hint)[0], path).encode()
 
 
 def _read(path: Path, hint: str) -> tuple[bytes, int]:
@@ -56,6 +58,11 @@ def private_bytes(path: Path, hint: str) -> bytes:
             hint=f"chmod 600 {path}",
         )
     return raw
+
+
+def private_pem(path: Path, hint: str) -> bytes:
+    """Like `private_bytes`, for a file that a user may have saved, and that must be text."""
+    return decode_text(private_bytes(path, hint), path).encode()
 
 
 def write_private(path: Path, raw: bytes) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from strew.errors import ConfigurationError
+from strew.store.system.textfile import decode_text
 
 
 class TlsBytes(msgspec.Struct, frozen=True):
@@ -46,8 +47,9 @@ class TlsFiles(msgspec.Struct, frozen=True):
 
     def read(self) -> TlsBytes:
         """The contents, which are not checked. Raises ConfigurationError."""
+        paths = (self.ca, self.certificate, self.key)
         try:
-            return TlsBytes(*(path.read_bytes() for path in (self.ca, self.certificate, self.key)))
+            return TlsBytes(*(decode_text(path.read_bytes(), path).encode() for path in paths))
         except OSError as error:
             raise ConfigurationError(
                 f"cannot load the certificate {str(self.certificate)!r}: {error}"

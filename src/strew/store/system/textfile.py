@@ -1,40 +1,29 @@
-"""Reads small text files in common encodings (UTF-8 or UTF-16, with byte order mark, CRLF), and
-expands paths."""
+"""Decodes text files, and expands paths."""
 
-import codecs
+import io
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
-from strew.errors import UsageError
+from strew.errors import ConfigurationError, StrewError, UsageError
 
 _VARIABLE = re.compile(r"\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)\})(?=/|$)")
 
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
 
-
-def decode_text(raw: bytes) -> str:
-    """Decode a text file, and convert line ends to newlines. Raises UnicodeDecodeError if the bytes
-    are neither UTF-8 nor UTF-16."""
-    mark, coding = next(
-        ((mark, coding) for mark, coding in _MARKS if raw.startswith(mark)), (b"", _unmarked(raw))
-    )
-    text = raw[len(mark) :].decode(coding)
-    return text.replace("\r\n", "\n").replace("\r", "\n")
-
-
-def _unmarked(raw: bytes) -> str:
-    """The encoding of a text without a byte order mark: UTF-16 if every second byte is 0, else
-    UTF-8."""
-    half = len(raw) // 2
-    for first, coding in ((1, "utf-16-le"), (0, "utf-16-be")):
-        if half and len(raw) % 2 == 0 and raw[first::2].count(0) == half:
-            return coding
-    return "utf-8"
+def decode_text(
+    raw: bytes,
+    file: object,
+    error: type[StrewError] = ConfigurationError,
+    *,
+    newline: str | None = None,
+) -> str:
+    """Decode the content of `file` as UTF-8, with or without a byte order mark. `newline` is that
+    of `open`. Raises `error` for anything else."""
+    with suppress(UnicodeDecodeError):
+        if b"\0" not in raw:  # UTF-16 without a mark is valid UTF-8, but full of NULs
+            return io.TextIOWrapper(io.BytesIO(raw), "utf-8-sig", newline=newline).read()
+    raise error(f"{file}: not a text file in UTF-8", hint="save it as UTF-8")
 
 
 def expanded(text: str) -> Path:

@@ -27,6 +27,7 @@ from strew import clocks
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
 from strew.mirrors.sources.clouds.cloud import BucketAccess, endpoint_from, is_on
 from strew.mirrors.sources.clouds.credentials import ANONYMOUS, RequestSigner, fixed
+from strew.mirrors.sources.http.authorities import read_authorities
 from strew.mirrors.sources.reading.retries import BUSY
 
 AWS_HOST = "s3.amazonaws.com"
@@ -145,7 +146,7 @@ def _relocated(session: Session, bucket: str, tried: str, named: str) -> BucketA
 def _authorities(session: Session) -> str:
     path = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")
     try:
-        return Path(path).expanduser().read_text("ascii", errors="ignore") if path else ""
+        return read_authorities(Path(path).expanduser()) if path else ""
     except OSError as error:
         raise ConfigurationError(
             f"cannot read the CA bundle {path!a}: {error.strerror}",

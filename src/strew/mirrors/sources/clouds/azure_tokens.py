@@ -15,6 +15,7 @@ from yarl import URL
 from strew.mirrors.sources.clouds.cloud import endpoint_from, first_of, is_on
 from strew.mirrors.sources.clouds.credentials import RequestSigner, with_token
 from strew.mirrors.sources.clouds.token_session import asking
+from strew.store.system.textfile import decode_text
 
 COMMAND_WITHIN_S = 50
 
@@ -34,7 +35,7 @@ def of_application(tenant: str, client: str, secret: str) -> RequestSigner:
         options["transport"] = AsyncioRequestsTransport(session=session, session_owner=False)
         credential: Any
         if path := os.environ.get("AZURE_FEDERATED_TOKEN_FILE"):
-            assertion = Path(path).read_text("utf-8-sig", errors="replace").strip()
+            assertion = decode_text(Path(path).read_bytes(), path).strip()
             credential = aio.ClientAssertionCredential(func=lambda: assertion, **options)
         elif secret:
             credential = aio.ClientSecretCredential(client_secret=secret, **options)

@@ -12,6 +12,7 @@ from typing import Any
 from strew.errors import ConfigurationError
 from strew.mirrors.sources.clouds.cloud import BucketAccess, endpoint_from, first_of, is_on
 from strew.mirrors.sources.clouds.credentials import ANONYMOUS, RequestSigner, fixed, with_token
+from strew.store.system.textfile import decode_text
 
 GOOGLE_HOST = "storage.googleapis.com"
 
@@ -66,13 +67,13 @@ def _log_in() -> RequestSigner:
 def _default_credentials() -> tuple[str, dict[str, Any]]:
     """The name and the content of the file of credentials; both are empty if there is none."""
     if text := os.environ.get("GOOGLE_SERVICE_ACCOUNT_KEY"):
-        return _parsed(os.fsencode(text), "GOOGLE_SERVICE_ACCOUNT_KEY")
+        return _parsed(text.removeprefix("\ufeff"), "GOOGLE_SERVICE_ACCOUNT_KEY")
     names = ("GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH")
     named = first_of(os.environ, *names, "GOOGLE_APPLICATION_CREDENTIALS")
     folder = os.environ.get("CLOUDSDK_CONFIG") or os.path.expanduser("~/.config/gcloud")
     path = named or os.path.join(folder, "application_default_credentials.json")
     try:
-        return _parsed(Path(path).read_bytes(), path)
+        return _parsed(decode_text(Path(path).read_bytes(), path), path)
     except OSError as error:
         # A service may be kept out of all home folders. A login there is not meant for it.
         if named or os.path.exists(path):
@@ -80,9 +81,9 @@ def _default_credentials() -> tuple[str, dict[str, Any]]:
         return "", {}
 
 
-def _parsed(content: bytes, name: str) -> tuple[str, dict[str, Any]]:
+def _parsed(content: str, name: str) -> tuple[str, dict[str, Any]]:
     with suppress(ValueError):
-        if isinstance(info := json.loads(content), dict):  # also from UTF-16, or after a BOM
+        if isinstance(info := json.loads(content), dict):
             return name, info
     raise _unusable(name, "it is not a file of credentials")
 

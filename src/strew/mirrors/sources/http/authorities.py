@@ -9,7 +9,9 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from strew.errors import ConfigurationError
 from strew.logs import Logger
+from strew.store.system.textfile import decode_text
 
 RUNTIME_FOLDERS = tuple(
     Path("/etc", runtime, "certs.d") for runtime in ("containerd", "docker", "containers")
@@ -30,10 +32,19 @@ def context_for(registry: str) -> ssl.SSLContext:
         with suppress(OSError):
             for path in sorted(folder.glob("*.crt")):
                 try:
-                    texts.append(path.read_text("ascii", errors="ignore"))
+                    texts.append(read_authorities(path))
+                except ConfigurationError as error:
+                    _log.warning("cannot read an authority", reason=error.message, hint=error.hint)
                 except OSError as error:
                     _log.warning("cannot read an authority", file=str(path), reason=error.strerror)
     return context_with(*texts)
+
+
+def read_authorities(path: Path) -> str:
+    """The certificates in a PEM file. Raises OSError, and ConfigurationError if it is not in
+    UTF-8."""
+    text = decode_text(path.read_bytes(), path)
+    return text.encode("ascii", "ignore").decode()  # ssl refuses other characters, even in comments
 
 
 def context_with(*authorities: str) -> ssl.SSLContext:

@@ -17,9 +17,11 @@ from typing import NamedTuple
 from aiohttp import ClientResponse, hdrs
 from yarl import URL
 
+from strew.errors import ConfigurationError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.http.signed_urls import without_signature
 from strew.mirrors.sources.http.upstream import REDIRECTS_MAX, Allowed, Follows, Upstream, always
+from strew.store.system.textfile import decode_text
 from strew.tasks import in_thread
 
 FILE_BYTES_MAX = 1 << 20
@@ -30,7 +32,7 @@ _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
 class WebLogin(NamedTuple):
     """The value of Authorization, empty if none is to be sent. `hint` is for a source that refuses
-    the request, and `warning` says why the file that the user has named was not used."""
+    the request, and `warning` says why a file that the user has written was not used."""
 
     header: str
     hint: str
@@ -99,7 +101,10 @@ def login_for(url: URL, allowed: Allowed, is_redirected: bool = False) -> WebLog
     missing = f"if it needs a login, add 'machine {host}' to {path} of that process"
     try:
         with open(path, "rb") as file:
-            text = file.read(FILE_BYTES_MAX)
+            text = decode_text(file.read(FILE_BYTES_MAX), path).encode()
+    except ConfigurationError as error:
+        reason = f"no login was sent: {error}"
+        return WebLogin("", reason, reason)
     except OSError as error:
         if isinstance(error, FileNotFoundError) and not named:
             return WebLogin("", missing)

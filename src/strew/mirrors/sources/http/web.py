@@ -96,7 +96,7 @@ _WITHOUT_HEAD = frozenset((400, 401, 403, 404, 405, 501))
 
 _PAGE = re.compile(r"text/html|[^;]*\+(html|json)", re.IGNORECASE)
 _RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\udc80-\udcff]")
 _NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
 _SHA256 = re.compile(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
 
@@ -467,13 +467,9 @@ def headers_in(headers: Mapping[str, str], names: Iterable[str]) -> dict[str, st
 
 
 def _text(value: str) -> str:
-    """What is not UTF-8 is taken as ISO 8859-1, and control characters are written as %XX."""
-    raw = value.encode("utf-8", "surrogateescape")
-    try:
-        text = raw.decode()
-    except UnicodeDecodeError:
-        text = raw.decode("latin-1")
-    return _CONTROL.sub(lambda found: quote(found[0]), text)
+    """Write control characters as %XX, and also bytes that are not UTF-8, which aiohttp cannot
+    send."""
+    return _CONTROL.sub(lambda found: quote(found[0], errors="surrogateescape"), value)
 
 
 def _digest_in(response: aiohttp.ClientResponse) -> str:

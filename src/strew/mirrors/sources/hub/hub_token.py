@@ -10,6 +10,7 @@ from strew.errors import ConfigurationError, UsageError
 from strew.logs import Logger
 from strew.settings.hub import ENDPOINT, PUBLIC_HUB, endpoint_in, is_own_mirror, is_same_server
 from strew.settings.setting import parse_hub
+from strew.store.system.textfile import decode_text
 from strew.tasks import in_detached_thread
 
 _PUBLIC_PREFIX = "hf_"
@@ -27,7 +28,7 @@ def token_of_machine(hub: str, saved_login: Callable[[], str] | None = None) -> 
     """The token that Hugging Face's own client would use here, if it belongs to `hub`.
 
     Raises ConfigurationError if HF_ENDPOINT is invalid and no setting names another hub, as the
-    public hub is then not the one that was meant."""
+    public hub is then not the one that was meant, and if the saved login is not in UTF-8."""
     is_public = is_same_server(hub, PUBLIC_HUB)
     given = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
     token = "".join((given or (saved_login or _saved_login)()).split())
@@ -46,13 +47,14 @@ def token_of_machine(hub: str, saved_login: Callable[[], str] | None = None) -> 
 
 def _login_by_library() -> str:
     """The saved login, as huggingface_hub gives it if that is installed."""
+    saved = _saved_login()  # first, as the library does not check the encoding
     has_profile = bool(os.environ.get("HF_PROFILE"))
     if not (has_profile or os.path.exists(_login_path().with_name("stored_tokens"))):
-        return _saved_login()
+        return saved
     if importlib.util.find_spec("huggingface_hub") is None:
         if has_profile:
             _warn_once(_login_path(), "HF_PROFILE needs the library huggingface_hub")
-        return _saved_login()
+        return saved
     try:
         token: str | None = importlib.import_module("huggingface_hub").get_token()
     except Exception as error:
@@ -61,7 +63,7 @@ def _login_by_library() -> str:
                 f"huggingface_hub gave no token: {error}", hint="check HF_PROFILE"
             ) from None
         _warn_once(_login_path(), str(error))
-        return _saved_login()
+        return saved
     return (token or "").removeprefix("\ufeff")
 
 
@@ -75,12 +77,10 @@ def _saved_login() -> str:
     """The content of the file that `hf auth login` writes."""
     path = _login_path()
     try:
-        return path.read_text("utf-8-sig")
+        return decode_text(path.read_bytes(), path)
     except OSError as error:
         if os.path.exists(path):  # a service may be kept out of all home folders
             _warn_once(path, error.strerror)
-    except UnicodeDecodeError:
-        _warn_once(path, "it is not in UTF-8")
     return ""
 
 

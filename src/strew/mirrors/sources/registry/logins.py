@@ -173,7 +173,7 @@ def _read(path: Path) -> tuple[_AuthFile, dict[str, Login | None]]:
     """A file, and its logins by scope. Of several entries for one scope, one with a login counts,
     and of these the one whose key docker would write."""
     try:
-        text = decode_text(path.read_bytes()).strip() if os.path.exists(path) else ""
+        text = decode_text(path.read_bytes(), path).strip() if os.path.exists(path) else ""
         file = msgspec.convert(_as_in_go(msgspec.json.decode(text or "{}")), _AuthFile)
         logins: dict[str, Login | None] = {}
         for key in sorted(file.auths, key=lambda key: (key != _DOCKER_HUB_KEY, "://" in key)):
@@ -183,7 +183,7 @@ def _read(path: Path) -> tuple[_AuthFile, dict[str, Login | None]]:
         return file, logins
     except OSError as error:
         raise ConfigurationError(f"cannot read {str(path)!r}: {error.strerror}") from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError:
         raise ConfigurationError(
             f"{str(path)!r} is not a file of logins", hint="write it with 'docker login'"
         ) from None
