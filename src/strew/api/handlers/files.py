@@ -137,11 +137,11 @@ class FileHandlers:
             response.set_status(status)
             await response.prepare(request)
             return response
-        first, end = self._range(request, response, etag, size_bytes)
+        is_same = request.headers.get(hdrs.IF_RANGE, f'"{etag}"') == f'"{etag}"'
+        first, end = answer_range(request, response, size_bytes, has_ranges=is_same)
         pieces = list(manifest.pieces_of(number, first, end))
         if not self._here(artifact, manifest, pieces):
             raise _not_here()
-        response.content_length = end - first
         await self._respond(request, response, manifest, pieces)
         return response
 
@@ -241,25 +241,6 @@ class FileHandlers:
                 )
                 return f"{quote(os.fsencode(place))} {proof}"
         raise NotFoundError(f"{path or manifest.name!r} is not on this disk as it was published")
-
-    def _range(
-        self, request: web.Request, response: web.StreamResponse, etag: str, size_bytes: int
-    ) -> tuple[int, int]:
-        """(first, end) in bytes of the file; sets the status for it. Only GET defines ranges."""
-        condition = request.headers.get(hdrs.IF_RANGE)
-        is_other = condition is not None and condition != f'"{etag}"'
-        if request.method != hdrs.METH_GET or hdrs.RANGE not in request.headers or is_other:
-            return 0, size_bytes
-        part = part_asked_for(request.headers[hdrs.RANGE], size_bytes)
-        if part is None:
-            return 0, size_bytes
-        if not part.empty:
-            response.set_status(206)
-            response.headers[hdrs.CONTENT_RANGE] = f"bytes {part.first}-{part.end - 1}/{size_bytes}"
-            return part
-        response.set_status(416)
-        response.headers[hdrs.CONTENT_RANGE] = f"bytes */{size_bytes}"
-        return 0, 0
 
     def _here(
         self, artifact: ArtifactId, manifest: Manifest, pieces: list[tuple[int | None, int]]
@@ -430,6 +411,27 @@ class ByteRange(NamedTuple):
     def empty(self) -> bool:
         """Whether the file has no byte that was asked for: to be answered by 416."""
         return self.first >= self.end
+
+
+def answer_range(
+    request: web.Request, response: web.StreamResponse, size_bytes: int, *, has_ranges: bool
+) -> ByteRange:
+    """The part of a file to send, for which this sets the status and the length of `response`. It
+    is the whole file unless the answer `has_ranges`, which is False if If-Range does not match."""
+    part = None
+    if request.method == hdrs.METH_GET and has_ranges:  # only GET defines ranges
+        part = part_asked_for(request.headers.get(hdrs.RANGE, ""), size_bytes)
+    if part is None:
+        part = ByteRange(0, size_bytes)
+    elif part.empty:
+        response.set_status(416)
+        response.headers[hdrs.CONTENT_RANGE] = f"bytes */{size_bytes}"
+        part = ByteRange(0, 0)
+    else:
+        response.set_status(206)
+        response.headers[hdrs.CONTENT_RANGE] = f"bytes {part.first}-{part.end - 1}/{size_bytes}"
+    response.content_length = part.end - part.first
+    return part
 
 
 def part_asked_for(header: str, size_bytes: int) -> ByteRange | None:

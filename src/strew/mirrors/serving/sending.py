@@ -22,7 +22,7 @@ from msgspec import structs
 from strew import clocks
 from strew.api.formats.mirror_values import SourceRecord
 from strew.api.formats.problem import HttpRefusal
-from strew.api.handlers.files import POSITION_MAX, ByteRange, part_asked_for
+from strew.api.handlers.files import POSITION_MAX, ByteRange, answer_range, part_asked_for
 from strew.api.server.gate import connection_of, source_of
 from strew.api.server.responses import condition_status
 from strew.errors import (
@@ -295,20 +295,7 @@ def _response_to(
     if size_bytes is None:
         del response.headers[hdrs.ACCEPT_RANGES]
         return response, ByteRange(0, -1)
-    part: ByteRange | None = None
     condition = request.headers.get(hdrs.IF_RANGE)
     is_same = condition is None or found.is_named_by(condition)
-    if request.method == hdrs.METH_GET and has_ranges and is_same:
-        part = part_asked_for(request.headers.get(hdrs.RANGE, ""), size_bytes)
-    if part is None:
-        response.content_length = size_bytes
-        return response, ByteRange(0, size_bytes)
-    if part.empty:
-        response.set_status(416)
-        response.headers[hdrs.CONTENT_RANGE] = f"bytes */{size_bytes}"
-        response.content_length = 0
-        return response, None
-    response.set_status(206)
-    response.headers[hdrs.CONTENT_RANGE] = f"bytes {part.first}-{part.end - 1}/{size_bytes}"
-    response.content_length = part.end - part.first
-    return response, part
+    part = answer_range(request, response, size_bytes, has_ranges=has_ranges and is_same)
+    return response, None if response.status == 416 else part
