@@ -35,9 +35,8 @@ Pythons above comes with being 2.34."""
 AWS_SERVICES = ("s3", "signin", "sso", "sso-oidc", "sts")
 """Those that strew needs of the hundreds that botocore describes."""
 
-EXTRAS = "top,otel,postgres,cloud"
-"""All that a running strew can ask for, since pip cannot add one later. The image has the same,
-and the driver for Kubernetes."""
+EXTRAS = "top,otel,postgres,cloud,csi"
+"""All that a running strew can ask for, since pip cannot add one later. The image has the same."""
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "-qq")
 PINS = dict.fromkeys(("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"), str(ROOT / "constraints.txt"))

@@ -228,7 +228,7 @@ def test_packages_and_image_have_every_extra_that_an_error_asks_for() -> None:
     code = "".join(path.read_text() for path in (ROOT / "src/strew").rglob("*.py"))
     hinted = set(re.findall(r"strew\[(\w+)\]", code))
     assert "cloud" in hinted and hinted <= set(EXTRAS.split(","))
-    assert f"'.[{EXTRAS},csi]'" in (ROOT / "Dockerfile").read_text()
+    assert f"'.[{EXTRAS}]'" in (ROOT / "Dockerfile").read_text()
 
 
 @pytest.mark.parametrize("role", ["serve", "node"])

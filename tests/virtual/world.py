@@ -49,11 +49,13 @@ FIRST_PID = 1 << 23
 
 _OPTIONAL = (
     "strew.__main__",
+    "strew.api.formats.protobuf",
     "strew.library.arrow",
     "strew.library.filesystem",
     "strew.cli.top",
     "strew.csi.messages",
     "strew.csi.server",
+    "strew.mirrors.runtimes.cri",
 )
 
 current: "World | None" = None

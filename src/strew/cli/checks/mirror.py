@@ -30,7 +30,7 @@ from strew.content.image import (
 )
 from strew.content.reference import Address, parse_address
 from strew.errors import ConfigurationError, StrewError, UnavailableError, UsageError
-from strew.mirrors.runtimes.clients import Client, client_of
+from strew.mirrors.runtimes.clients import Client, client_of, needs_grpc
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.files import RuntimeFiles
@@ -147,6 +147,9 @@ def _check_runtime(runtime: Runtime, node: LocalMirror, image: Image | None) -> 
         if isinstance(runtime, Containerd) and runtime.is_outdated():
             detail = "its settings changed since it started: Kubernetes may not use the mirror yet"
             yield Finding(name, "warning", detail, "systemctl restart containerd")
+        if needs_grpc(runtime):
+            detail = "pulls of the kubelet are not checked, as grpcio or protobuf is missing"
+            yield Finding(name, "warning", detail, "pip install 'strew[csi]'")
         if image is not None and image.repository.registry not in coverage.registries:
             yield Finding(name, "warning", f"it has no mirror for {image.repository.registry}")
         elif image is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import shutil
 import subprocess
@@ -10,14 +11,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from strew.api.formats.mirror_values import CHECK_REPOSITORY
 from strew.errors import UnavailableError, UsageError
 from strew.mirrors.runtimes.containerd import Containerd
-from strew.mirrors.runtimes.cri import ImageService
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.runtime import Mirror, Runtime
+
+if TYPE_CHECKING:
+    from strew.mirrors.runtimes.cri import ImageService
 
 COMMAND_WITHIN_S = 20.0
 """The timeout of all commands but the pull itself."""
@@ -38,9 +41,10 @@ class Client(NamedTuple):
 def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
     """The client that pulls for a runtime. None if the runtime has no program here, or its daemon
     cannot be asked. Where the runtime serves Kubernetes, the client is its CRI: ctr and skopeo do
-    not read all the same settings."""
-    if not isinstance(runtime, Docker):
-        path = runtime.installation.socket if isinstance(runtime, Containerd) else _CRIO_SOCKET
+    not read all the same settings. For the exception see `needs_grpc`."""
+    if (path := _cri_socket(runtime)) is not None and _has_grpc():
+        from strew.mirrors.runtimes.cri import ImageService
+
         service = ImageService(path)
         with suppress(UnavailableError):
             service.image_ids(COMMAND_WITHIN_S)
@@ -59,6 +63,28 @@ def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
     elif shutil.which("podman"):
         return Client("podman", _by_podman)
     return None
+
+
+def needs_grpc(runtime: Runtime) -> bool:
+    """Whether a runtime may serve Kubernetes, and the libraries to ask its CRI are missing."""
+    return _cri_socket(runtime) is not None and not _has_grpc()
+
+
+def _cri_socket(runtime: Runtime) -> Path | None:
+    """The socket at which a runtime may serve CRI, if this user can use it."""
+    if isinstance(runtime, Docker):
+        return None
+    path = runtime.installation.socket if isinstance(runtime, Containerd) else _CRIO_SOCKET
+    return path if os.access(path, os.W_OK) else None
+
+
+def _has_grpc() -> bool:
+    try:
+        for module in ("grpc", "google.protobuf"):
+            importlib.import_module(module)
+    except ModuleNotFoundError:
+        return False
+    return True
 
 
 def _by_cri(service: ImageService, image: str, within_s: float) -> None:
