@@ -49,13 +49,13 @@ FIRST_PID = 1 << 23
 
 _OPTIONAL = (
     "strew.__main__",
-    "strew.api.formats.protobuf",
     "strew.library.arrow",
     "strew.library.filesystem",
     "strew.cli.top",
     "strew.csi.messages",
     "strew.csi.server",
     "strew.mirrors.runtimes.cri",
+    "strew.mirrors.runtimes.protobuf",
 )
 
 current: "World | None" = None

@@ -3,7 +3,7 @@
 Field numbers are those of csi.proto (CSI 1.x), and of Kubernetes' pluginregistration/v1/api.proto.
 """
 
-from strew.api.formats.protobuf import message_classes
+from strew.mirrors.runtimes.protobuf import message_classes
 
 _FIELDS: dict[str, dict[int, str]] = {
     "Empty": {},

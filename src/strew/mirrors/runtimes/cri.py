@@ -8,8 +8,8 @@ from typing import Any
 
 import grpc
 
-from strew.api.formats.protobuf import message_classes
 from strew.errors import UnavailableError
+from strew.mirrors.runtimes.protobuf import message_classes
 
 ANSWER_BYTES_MAX = 16 << 20
 """The size limit of an answer, as in the kubelet."""
