@@ -200,11 +200,6 @@ def test_what_git_and_rsync_do_not_agree_on_is_refused(pattern: str, cause: str)
         Selection.of(None, pattern)
 
 
-def test_an_older_strew_is_sent_the_negation_that_it_knows() -> None:
-    assert Selection.of("[^.][a[^]\\[^", None).include == ("[!.][a[^]\\[^",)
-    assert selected({"a", ".a"}, Selection(("[^.]*",))) == {"a"}  # as an older strew sends it
-
-
 def test_a_path_that_matches_only_deeper_is_named() -> None:
     unmatched = Unmatched(Selection.of("keys/id", None)).see([("app/keys/id", False)])
     assert "write '**/keys/id'" in unmatched.warnings("m")[0]

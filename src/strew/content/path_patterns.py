@@ -83,13 +83,6 @@ def alternatives(pattern: str) -> Iterator[str]:
             start += len(choice) + 1
 
 
-def portable(pattern: str) -> str:
-    """The same pattern with `[!` for `[^`, which an older strew reads as the opposite."""
-    if len(pattern) > PATTERN_CHARS_MAX:
-        return pattern
-    return _SET_OR_ESCAPE.sub(lambda found: re.sub(r"^\[\^", "[!", found[0]), pattern)
-
-
 def _masked(pattern: str) -> str:
     """The pattern with `_` for each character that is escaped or belongs to a set."""
     return _SET_OR_ESCAPE.sub(lambda found: "_" * len(found[0]), pattern)

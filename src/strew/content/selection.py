@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import chain
 from typing import NamedTuple, Union
 
-from strew.content.path_patterns import Pattern, alternatives, parse_pattern, portable
+from strew.content.path_patterns import Pattern, alternatives, parse_pattern
 from strew.errors import NotFoundError, UsageError, quoted
 
 PATTERNS_MAX = 256
@@ -238,7 +238,7 @@ def _remedy(flag: str, pattern: str, name: str) -> str:
 
 
 def _as_tuple(patterns: Patterns) -> tuple[str, ...]:
-    return tuple(map(portable, (patterns,) if isinstance(patterns, str) else patterns or ()))
+    return (patterns,) if isinstance(patterns, str) else tuple(patterns or ())
 
 
 @lru_cache(maxsize=16)

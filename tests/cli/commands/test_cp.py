@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import IntegrityError
+from strew.protocol_number import OWN
 from strew.store.chunks.claims import ClaimList
 from tests.mirrors.web_server import Source
 from tests.packing.contents import program, rebuilt
@@ -31,7 +32,7 @@ case $host in
   odd) exit 3;;
   mute) exec sleep 600;;
   old) read line; echo '{"type":"shell"}'
-    echo '{"type":"error","code":"usage","message":"unknown command '"'cp'"'"}'; exit 2;;
+    echo '{"type":"ready","protocol":"1 0.1"}'; read order; exit 2;;
   busy) [ -e dropped ] || { touch dropped
     echo "kex_exchange_identification: read: Connection reset by peer" >&2; exit 255; };;
   masked) mkdir -p hosts/masked/m; umask 177;;
@@ -114,7 +115,7 @@ def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
     assert "No route to host; check that the host is up" in failed["dead"]
     assert "(publickey).; ssh must log in without a prompt" in failed["locked"]
     assert "exited with code 3; check that this works: " in failed["odd"]
-    assert "too old; install the same version" in failed["old"]
+    assert "do not work together; upgrade the older one to" in failed["old"]
     assert {line.split(" ", 1)[1] for line in (hosts.folder / "commands").open()} == {"sh\n"}
     assert hosts.leftovers() == []
 
@@ -290,11 +291,11 @@ def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> 
 
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
-read script; echo '{"type":"shell"}'; echo '{"type":"ready","revision":5}'; read order
+read script; echo '{"type":"shell"}'; echo '{"type":"ready","protocol":"%s"}'; read order
 echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
 '"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end
-"""
+""".replace("%s", OWN.text)
 """A host that has the files at once, as no machine can run a thousand nodes."""
 
 

@@ -12,8 +12,7 @@ import pytest
 
 from strew.client.copy import copying
 from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
-from strew.client.copy.messages import ORDER_BYTES_MAX
-from strew.client.copy.order import REVISION, Order
+from strew.client.copy.order import Order
 from strew.client.copy.roster import UNSHARED
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
@@ -25,7 +24,8 @@ from strew.client.share_request import Share
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import PartialError, UnavailableError, UsageError
+from strew.errors import PartialError, UnavailableError
+from strew.protocol_number import OWN, PROTOCOL
 from strew.settings.config import load
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge.rules import MergeRules
@@ -35,7 +35,7 @@ from tests.client.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
 
-READY = {"type": "ready", "revision": REVISION}
+READY = {"type": "ready", "protocol": OWN.text}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
 SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
 
@@ -118,9 +118,13 @@ async def test_the_order_has_all_that_the_user_has_asked_for(hosts):
     selection, rules = Selection(exclude=("*.bin",)), MergeRules(deletes="all")
     async with hosts.copying("a", selection, replace=True, rules=rules):
         order = await hosts["a"].order()
-    assert (order.folder, order.replace, order.selection) == (b"/there", True, selection)
+    assert (order.folder, order.rules.replaces, order.rules.selection) == (
+        b"/there",
+        True,
+        selection,
+    )
     assert order.rules.deletes == "all"
-    assert order.source.is_target(Path("src")) and order.has_tunnel
+    assert order.source.is_target(Path("src"))
     assert parse_ticket(order.ticket).encrypts
 
 
@@ -158,25 +162,24 @@ async def test_a_host_that_has_the_files_leaves_only_for_one_that_needs_its_seat
 async def test_each_host_that_fails_is_named_with_its_reason(hosts):
     failures = {
         "full": [READY, {"type": "error", "code": "disk", "message": "no room", "hint": "free"}],
-        "old": [{"type": "error", "code": "usage", "message": "unknown command 'cp'"}],
         "odd": [READY, {"type": "fetched"}],
-        "other version": [{"type": "ready", "revision": REVISION - 1}],
+        "other version": [{"type": "ready", "protocol": f"{PROTOCOL + 1} 9.1"}],
     }
     async with hosts.copying([*failures, "good"], rules=MergeRules(deletes="all")) as task:
         await hosts["good"].order()
         for name, events in failures.items():
             await hosts[name].says(*events)
-        await until(lambda: hosts.states() == ["closed"] * 4 + ["open"])
+        await until(lambda: hosts.states() == ["closed"] * 3 + ["open"])
         await hosts["good"].says(FETCHED)
         assert await task == PartialError.exit_code
     full, *others = hosts.out.final["failed"]
     assert full == {"host": "full", "code": "disk", "message": "no room", "hint": "free"}
     assert [host["message"] for host in others] == [
-        "strew there is too old",
         "cannot read its answer: Object missing required field `artifact`",
-        "strew there is another version than on the sending machine",
+        f"strew {OWN.version} (protocol {PROTOCOL}) and strew 9.1 (protocol {PROTOCOL + 1}) do not "
+        "work together",
     ]
-    assert len(hosts.out.all("failed")) == 4 and not hosts["other version"].received
+    assert len(hosts.out.all("failed")) == 3 and not hosts["other version"].received
 
 
 async def test_a_dry_run_shows_no_progress_of_a_copy(hosts):
@@ -213,13 +216,6 @@ async def test_hosts_are_told_of_those_that_still_serve(hosts, place):
         await task
     notes = [host["notes"] for host in hosts.out.final["copied"]]
     assert notes == 2 * [[UNSHARED] if place is None else []]
-
-
-async def test_patterns_that_no_host_could_read_are_refused(hosts):
-    patterns = tuple(f"{number:0200}/{number:0200}" for number in range(ORDER_BYTES_MAX // 400))
-    with pytest.raises(UsageError, match="too long"):
-        async with hosts.copying("a", Selection(exclude=patterns)) as task:
-            await task
 
 
 async def test_no_order_is_sent_while_strew_is_brought_to_other_hosts(hosts):

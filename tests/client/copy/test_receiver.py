@@ -16,7 +16,7 @@ import pytest
 
 import strew
 from strew.client.copy.messages import HostAddresses, Introduction
-from strew.client.copy.order import REVISION, Order
+from strew.client.copy.order import Order
 from strew.client.copy.receiver import receive
 from strew.client.copy.source import Source, stamp_for
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
@@ -26,6 +26,7 @@ from strew.client.share_request import Share
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import ProtocolError, StrewError, UsageError
+from strew.protocol_number import OWN, PROTOCOL
 from strew.settings.config import load
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge.rules import MERGING, MergeRules
@@ -45,14 +46,17 @@ def source(alone):
 
 
 @asynccontextmanager
-async def host_with(line):
-    """A host that finds a line on its standard input, which ends with the context."""
+async def host_with(line, *, is_alone=True):
+    """A host that finds a line on its standard input, which ends with the context. One that
+    `is_alone` is told that there are no other hosts."""
     out, (reading, writing), saved = Heard(), os.pipe(), os.dup(0)
     os.dup2(reading, 0)
     try:
         async with Tasks() as tasks:
             with open(writing, "wb", buffering=0) as pipe:  # noqa: ASYNC230
                 pipe.write(line)
+                if line and is_alone:
+                    pipe.write(frame(MESSAGES, msgspec.json.encode(Introduction(()))))
                 out.send = pipe.write
                 task = tasks.submit(receive(load().settings, out))
                 yield out, task
@@ -73,12 +77,9 @@ async def sharing(selection=EVERYTHING):
             Source.of(path := Path("top/src")), stamp=stamp_for(path, offer.manifest, MERGING)
         )
 
-        def order(folder, **fields):
-            fields = {
-                "ticket": offer.ticket.text,
-                "selection": selection,
-                "source": source,
-            } | fields
+        def order(folder, rules=MERGING, **fields):
+            rules = dataclasses.replace(rules, selection=selection)
+            fields = {"ticket": offer.ticket.text, "rules": rules, "source": source} | fields
             return msgspec.json.encode(Order(folder=folder.encode(), **fields)) + b"\n"
 
         order.offer = offer
@@ -97,7 +98,7 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
     async with sharing() as order:
         async with host_with(order("new/folder", port=port)) as (out, task):
             result = await out.first("fetched", task)
-            assert out.events[0] == {"type": "ready", "revision": REVISION}
+            assert out.events[0] == {"type": "ready", "protocol": OWN.text}
             assert result["path"] == f"{os.getcwd()}/new/folder/src"
             ticket = order.offer.ticket
             await strew.aio.get(msgspec.structs.replace(ticket, port=port).text, "from the host")
@@ -122,7 +123,7 @@ async def test_files_that_the_patterns_leave_out_are_not_deleted():
 async def test_a_host_that_has_the_source_itself_leaves_it_alone():
     before = portrait(Path("top"))
     async with sharing(Selection(exclude=("*.bin",))) as order:
-        result = await fetched(order("top", replace=True))
+        result = await fetched(order("top", MergeRules(replaces=True)))
         assert (result["fetched_bytes"], result["reused_bytes"]) == (0, len("notes"))
         assert (result["path"], result["merged"]) == (f"{os.getcwd()}/top/src", None)
         with pytest.raises(UsageError, match="is inside the source"):
@@ -141,7 +142,7 @@ async def test_a_file_in_the_way_is_only_replaced_by_order():
         with pytest.raises(StrewError) as raised:
             await fetched(order("host", source=None))
         assert "--replace" in raised.value.hint and content(Path("host/src")) == b"mine"
-        await fetched(order("host", source=None, replace=True))
+        await fetched(order("host", MergeRules(replaces=True), source=None))
     assert content(Path("host/src/notes")) == b"notes"
 
 
@@ -150,9 +151,9 @@ async def test_a_host_without_an_order_ends_and_one_with_a_damaged_order_says_so
         pass
     assert [event["type"] for event in out.events] == ["ready"]
     with pytest.raises(UsageError, match="cannot read the order"):
-        await fetched(b'{"ticket": 1, "revision": %d}\n' % REVISION)
-    with pytest.raises(ProtocolError, match="another version than on the sending machine"):
-        await fetched(b'{"ticket": "", "folder": ""}\n')
+        await fetched(b'{"ticket": 1, "protocol": "%b"}\n' % OWN.text.encode())
+    with pytest.raises(ProtocolError, match=r"strew 9.1 .* do not work together"):
+        await fetched(b'{"ticket": "", "protocol": "%d 9.1"}\n' % (PROTOCOL + 1))
 
 
 # --- hosts that cannot connect to the sender -----------------------------------------------------
@@ -196,8 +197,8 @@ async def test_a_host_tries_the_sender_then_other_hosts_and_then_its_tunnel(
             nodes = (HostAddresses((LOCAL,), ticket.port),) * knows_others
             if is_cut_off:
                 ticket = msgspec.structs.replace(ticket, port=unheard.getsockname()[1])
-            line = order(folder, ticket=ticket.text, has_tunnel=True, rules=rules)
-            async with host_with(line) as (out, task), Tasks() as tasks:
+            line = order(folder, ticket=ticket.text, rules=rules)
+            async with host_with(line, is_alone=False) as (out, task), Tasks() as tasks:
                 tasks.start(answer(out, order.offer, nodes))
                 await out.first("fetched", task)
     kinds = dict.fromkeys(event["type"] for event in out.events)

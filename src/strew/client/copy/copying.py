@@ -23,9 +23,9 @@ from strew.api.formats.error_codes import error_kind
 from strew.client.copy.introductions import Introductions
 from strew.client.copy.login.feeding import Feeder, Feeders
 from strew.client.copy.logins import Logins
-from strew.client.copy.messages import ORDER_BYTES_MAX, HostAddresses, Introduction
+from strew.client.copy.messages import HostAddresses, Introduction
 from strew.client.copy.offer import Offer
-from strew.client.copy.order import REVISION, Order, other_revision
+from strew.client.copy.order import Order
 from strew.client.copy.results import Sent, report, warn_of
 from strew.client.copy.roster import UNSHARED, Host, Hosts
 from strew.client.copy.shells import Session, Shell
@@ -42,9 +42,9 @@ from strew.errors import (
     ProtocolError,
     StrewError,
     UnavailableError,
-    UsageError,
 )
 from strew.net.ports.accepting import raise_descriptor_limit
+from strew.protocol_number import MismatchError, require_protocol
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.tasks import Tasks, in_thread, together
@@ -204,9 +204,9 @@ class _Copying:
         async with Tasks() as tasks, AsyncExitStack() as stack:
             stack.callback(self._introductions.on_left, host)
             while True:
-                match event := await session.event():
-                    case {"type": "ready"} if event.get("revision") != REVISION:
-                        raise other_revision()
+                if (event := await session.event()).get("type") == "ready":
+                    _require_protocol(event)
+                match event:
                     case {"type": "ready", "has_node": False} if host.needs_node:
                         session.send(b"\n")
                     case {"type": "ready", "has_node": False}:
@@ -237,7 +237,7 @@ class _Copying:
                             stack.push_async_callback(tunnel.aclose)
                         await tunnel.take(stream, data)
                     case {"type": "error", "code": str(code), "message": str(text)}:
-                        raise _error_of(code, text, str(event.get("hint", "")))
+                        raise error_kind(code)(text, hint=str(event.get("hint", "")))
                     case _:
                         yield event
 
@@ -322,12 +322,13 @@ def _read(event: dict[str, Any], kind: type[_T]) -> _T:
 
 
 async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
-    """The line that each host gets. Raises UsageError if it is too long, and DiskError if the
-    source has gone."""
-    (name, is_tree, source), push, rules = (
-        await offer.described(),
-        request.share.push,
+    """The line that each host gets. Raises DiskError if the source has gone."""
+    (name, is_tree, source), push = await offer.described(), request.share.push
+    rules = replace(
         request.rules,
+        selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
+        replaces=request.replace,
+        owners="all" if push.kept.owners else request.rules.owners,
     )
     if ticket:
         answers = await offer.answers()
@@ -340,27 +341,22 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
         name=os.fsencode(name),
         is_tree=is_tree,
         folder=os.fsencode(request.folder),
-        replace=request.replace,
         port=request.share.listen.port,
-        selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
         rules=rules,
-        has_tunnel=True,
         is_exact=request.is_exact,
-        keeps_owners=push.kept.owners,
         is_sudo=request.shell.is_sudo,
     )
-    line = msgspec.json.encode(order) + b"\n"
-    if len(line) > ORDER_BYTES_MAX and not rules.spared:
-        raise UsageError("the patterns are too long to send to the hosts", hint="use wildcards")
-    return line
+    return msgspec.json.encode(order) + b"\n"
 
 
-def _error_of(code: str, message: str, hint: str) -> StrewError:
-    """The error that strew has reported on a host."""
-    if message.startswith("unknown command 'cp'"):
-        message, hint = "strew there is too old", _UPDATE
-    return error_kind(code)(message, hint=hint)
+def _require_protocol(ready: dict[str, Any]) -> None:
+    """Raises ProtocolError if the strew that has started on a host has another protocol."""
+    try:
+        require_protocol(ready.get("protocol"), "")
+    except MismatchError as error:
+        hint = f"{error.hint}, or leave --remote-strew out"
+        raise ProtocolError(error.message, hint=hint) from None
 
 
 def _hosts_at_once() -> int:

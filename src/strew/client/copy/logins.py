@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
 from strew.client.copy.login import code
-from strew.client.copy.order import REVISION
 from strew.client.copy.questions import Questions
 from strew.client.copy.roster import Host
 from strew.client.copy.shells import (
@@ -27,6 +26,7 @@ from strew.client.output.listener import Listener, TransferListener
 from strew.client.output.text import first_few
 from strew.errors import ConfigurationError, StrewError
 from strew.limits.backoff import Backoff
+from strew.protocol_number import PROTOCOL, build_in
 from strew.settings.timetable import Rate
 from strew.tasks import Tasks
 
@@ -79,8 +79,9 @@ class Logins:
             except StrewError as error:
                 event = {"type": "error", "message": error.message}
             is_bare = event.get("type") == "bare"
+            fits = build_in(event.get("protocol")).protocol == PROTOCOL
             # a wrong setting on the host would stop the bundle too
-            if is_bare or event.get("revision") == REVISION or _is_about_settings(event):
+            if is_bare or fits or _is_about_settings(event):
                 stack.push_async_exit(first.pop_all())
                 if is_bare:
                     await self._start_bare(host, session)
@@ -92,7 +93,7 @@ class Logins:
         return await self._pass_over(host, stack, fault)
 
     async def _pass_over(self, host: Host, stack: AsyncExitStack, fault: str) -> Session:
-        """Bring strew to a host whose own does not start for a `fault`, or is another version."""
+        """Bring strew to a host whose own does not start for a `fault`, or has another protocol."""
         session = await self._session(host, SAY_BARE, stack)
         if (event := await session.event()).get("type") != "bare":
             session.unread(event)  # a forced command, which starts strew by itself

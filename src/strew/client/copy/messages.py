@@ -1,15 +1,12 @@
 """What the sender of a copy and the nodes of its hosts tell each other through the remote shell."""
 
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 
 from strew.client.tickets.ticket import HOSTS_MAX
 from strew.content.reference import Address
 from strew.protocol.publication import HostText, Port
-
-ORDER_BYTES_MAX: Final = 64 << 10
-"""The longest order that released hosts read."""
 
 
 class HostAddresses(msgspec.Struct, frozen=True):

@@ -5,31 +5,21 @@ from __future__ import annotations
 import json
 import os
 from binascii import a2b_base64
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from strew.client.copy.source import Source
-from strew.content.selection import EVERYTHING, Selection
-from strew.errors import DeniedError, ProtocolError, UsageError
+from strew.content.selection import Selection
+from strew.errors import DeniedError, UsageError
+from strew.protocol_number import OWN, require_protocol
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.merge.target_paths import as_path_errors, require_replaceable
 from strew.store.system.identity import Identity
 from strew.store.system.owners import user_name
 from strew.store.system.textfile import expanded
 
-REVISION: Final = 5
-"""The revision of all that passes between the sender and a host. Both must have the same."""
-
 _T = TypeVar("_T")
-
-
-def other_revision() -> ProtocolError:
-    """The error of a host whose strew does not fit that of the sender."""
-    return ProtocolError(
-        "strew there is another version than on the sending machine",
-        hint="install the same version on both, or leave --remote-strew out",
-    )
 
 
 @dataclass(frozen=True)
@@ -38,48 +28,35 @@ class Order:
 
     ticket: str
     folder: bytes
-    replace: bool = False
     port: int = 0
     """The port that the user has opened in the firewalls; 0 for any."""
-    selection: Selection = EVERYTHING
-    """The patterns that the sharer has applied."""
     source: Source | None = None
     """What identifies the source on a host; None if the source is no path."""
     rules: MergeRules = MERGING
-    has_tunnel: bool = False
-    """Whether the sender answers the events of strew.client.copy.joining. It sends nothing more to
-    a host that sends none of them: an older one would take that for the end."""
     is_exact: bool = False
     """Whether `folder` is the path of the copy itself (-T)."""
-    keeps_owners: bool = False
     is_sudo: bool = False
     """Whether the sender has started strew by sudo."""
     name: bytes = b""
     is_tree: bool = False
     """With `name`, it lets a host list its target before there is a manifest."""
-    revision: int = REVISION
+    protocol: str = OWN.text
 
     @classmethod
     def read(cls, line: bytes) -> Order:
-        """Raises UsageError if the line is damaged, and ProtocolError for another revision."""
+        """Raises UsageError if the line is damaged, and MismatchError for another protocol."""
         try:
-            if (given := json.loads(line)).get("revision") != REVISION:
-                raise other_revision()
+            given = json.loads(line)
+            require_protocol(given.get("protocol"), "")
             return _decoded(cls, given)
         except (AttributeError, TypeError, ValueError):
             raise UsageError(
                 "cannot read the order of 'strew cp'", hint="install the same version on all hosts"
             ) from None
 
-    @property
-    def merge_rules(self) -> MergeRules:
-        """The rules, with what released senders give only in the fields above."""
-        owners = "all" if self.keeps_owners else self.rules.owners
-        return replace(self.rules, selection=self.selection, replaces=self.replace, owners=owners)
-
     def require_rights(self) -> None:
         """Raises DeniedError unless this process may carry out the order."""
-        if self.keeps_owners and (user := os.geteuid()):
+        if self.rules.owners == "all" and (user := os.geteuid()):
             raise DeniedError(
                 f"--keep-owners needs root, and strew runs as {user_name(user) or f'user {user}'} "
                 "there",
@@ -112,7 +89,7 @@ class Order:
                     hint="leave -T out to copy it into that folder",
                 )
             target = path if self.is_exact else path / name
-            require_replaceable(target, "--replace" if is_tree and not self.replace else "")
+            require_replaceable(target, "--replace" if is_tree and not self.rules.replaces else "")
         return target
 
     def make_folder(self) -> None:

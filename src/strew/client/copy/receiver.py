@@ -18,7 +18,7 @@ import msgspec
 
 from strew.client.copy.bundle.serving import release_port
 from strew.client.copy.joining import Joining
-from strew.client.copy.order import REVISION, Order
+from strew.client.copy.order import Order
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.get.bookkeeping import TEMPORARY
@@ -28,12 +28,13 @@ from strew.client.get.procedures import AND_SERVE
 from strew.client.get.request import Get, Wording
 from strew.client.get.ticket_method import TicketMethod
 from strew.client.output.listener import Listener
-from strew.client.tickets.fleet import is_free, joined
+from strew.client.tickets.fleet import is_free
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
 from strew.net.sockets.paths import is_own_address
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
+from strew.protocol_number import OWN
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
 from strew.tasks import Tasks, in_thread
@@ -60,7 +61,7 @@ async def receive(settings: Settings, out: Listener, line: bytes = b"") -> None:
         try:
             async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:
                 if not line:
-                    out.event("ready", revision=REVISION)
+                    out.event("ready", protocol=OWN.text)
                 saying = tasks.submit(_say_alive(out))
                 if line := line or await reader.readline():
                     joining = Joining(tunnel, out)
@@ -88,11 +89,8 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
     own = await in_thread(order.source_at_target)
     release_port()
     port = order.port if is_free(order.port) else 0
-    if order.has_tunnel:
-        fetches = own is None and not order.rules.is_dry_run
-        membership = joining.joined(ticket, settings, port, fetches=fetches)
-    else:
-        membership = joined(ticket, settings, port)
+    fetches = own is None and not order.rules.is_dry_run
+    membership = joining.joined(ticket, settings, port, fetches=fetches)
     async with membership as (fleet, manifest), AsyncExitStack() as stack:
         if order.source is not None and own is not None:
             outcome = await _source_as_result(order.source, own, manifest, order.rules)
@@ -102,8 +100,8 @@ async def _fetch(order: Order, joining: Joining, settings: Settings, out: Listen
                 reference=order.ticket,
                 output=str(path) if order.is_exact else os.path.join(path, ""),
                 wording=_WORDING,
-                replace=order.replace,
-                rules=order.merge_rules,
+                replace=order.rules.replaces,
+                rules=order.rules,
                 procedure=AND_SERVE,
                 bookkeeping=TEMPORARY,
             )

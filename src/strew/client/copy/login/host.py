@@ -19,9 +19,10 @@ from strew.client.copy.login.channel import Channel, NodeWanted
 from strew.client.copy.login.host_limits import Limits, has_settings
 from strew.client.copy.login.listed import Listed
 from strew.client.copy.login.stage_lock import locked, opened_stage, stage_of
-from strew.client.copy.order import REVISION, Order
+from strew.client.copy.order import Order
 from strew.content.paths import printable
 from strew.errors import NoRoomError, StrewError
+from strew.protocol_number import OWN
 from strew.store.merge import messages, staging
 from strew.store.merge.change_set import ChangeSet
 from strew.store.merge.merging import Merging
@@ -50,7 +51,7 @@ def serve(load_limits: Callable[[], Limits] | None) -> int | bytes:
     ]
     try:
         with channel.beating():
-            channel.say("ready", revision=REVISION, has_node=False)
+            channel.say("ready", protocol=OWN.text, has_node=False)
             line = channel.line().strip()
             if not line or (order := Order.read(line)).ticket:
                 return line
@@ -124,7 +125,7 @@ class _Receiving:
     def _compare(self, target: Path) -> tuple[Listed, ChangeSet]:
         order, channel = self._order, self._channel
         place = TargetPaths.of(target, is_tree=order.is_tree)
-        survey = Survey(place, order.merge_rules, is_tree=order.is_tree)
+        survey = Survey(place, order.rules, is_tree=order.is_tree)
         record, is_real = survey.mark.record, not order.rules.is_dry_run
         has_parts = any(set(parts_for(anchor)) - {stage_of(place)} for anchor in place.anchors)
         channel.ask(
