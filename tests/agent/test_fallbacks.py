@@ -16,9 +16,9 @@ from strew.net.links.pacing import Pacer
 from strew.protocol.pacing import Priority
 from strew.security.access.reading import Limit
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.packs.test_site_patches import version
-from tests.mirrors.test_url import MIRROR, read
+from tests.mirrors.urls import MIRROR, read
 from tests.mirrors.web_server import Source
+from tests.packing.contents import version
 from tests.support import processes
 from tests.support.machines import Fleet
 from tests.support.trees import make_file

@@ -18,7 +18,7 @@ from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
-from tests.end_to_end.transfers.test_where_the_time_went import report_at
+from tests.end_to_end.transfers.reports import report_at
 from tests.security.trust.makers import ALICE
 from tests.support.machines import Fleet
 from tests.support.trees import make_file

@@ -22,7 +22,7 @@ from strew.security.vault import ADMIN_FILE, Vault
 from strew.store.disk import DiskStore
 from strew.tracker.view import follower_file, followers
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.install.test_wanted import A, record_of, short
+from tests.agent.install.names import A, record_of, short
 from tests.support.processes import call, environment
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import json
 import random
 import select
 import socket
@@ -167,3 +168,14 @@ def _answer_on(connection: socket.socket) -> Answer:
             return Answer(answer.status, headers, answer.read())
     except (http.client.HTTPException, ConnectionError):
         return Answer(0)
+
+
+def refused(answer: Answer, *statuses: int) -> dict[str, object]:
+    """The problem of an answer that must be one of these, in the one form that errors have."""
+    assert answer.status in statuses, (answer.status, answer.body[:200])
+    assert answer.kind == "application/problem+json", (answer.headers, answer.body[:200])
+    problem = json.loads(answer.body)
+    assert problem["status"] == answer.status
+    assert problem["detail"] and problem["detail"].isprintable(), problem
+    assert "\n" not in problem["hint"]
+    return dict(problem)

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from strew.discovery.announce.protocol import FOLLOWS_MAX, HOLDINGS_MAX, WANTS_MAX
-from tests.badinput.daemons import Answer, Daemons
-from tests.badinput.test_requests import refused
+from tests.badinput.daemons import Answer, Daemons, refused
 
 ANNOUNCE = "/api/v1/announce"
 ID = "blake3:" + "7" * 64

@@ -6,8 +6,7 @@ from strew.content.digest import artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import IntegrityError
 from tests.badinput import manifests
-from tests.badinput.daemons import Daemons
-from tests.badinput.test_requests import refused
+from tests.badinput.daemons import Daemons, refused
 
 
 def test_the_manifest_that_the_others_are_made_from_is_good() -> None:

@@ -7,24 +7,13 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.badinput.daemons import Answer, Daemons
+from tests.badinput.daemons import Answer, Daemons, refused
 
 ZEROS = "blake3:" + "0" * 64
 V1 = "/api/v1"
 BOTH = ("serve", "node")
 
 at_both = pytest.mark.parametrize("daemon", BOTH)
-
-
-def refused(answer: Answer, *statuses: int) -> dict[str, object]:
-    """The problem of an answer that must be one of these, in the one form that errors have."""
-    assert answer.status in statuses, (answer.status, answer.body[:200])
-    assert answer.kind == "application/problem+json", (answer.headers, answer.body[:200])
-    problem = json.loads(answer.body)
-    assert problem["status"] == answer.status
-    assert problem["detail"] and problem["detail"].isprintable(), problem
-    assert "\n" not in problem["hint"]
-    return dict(problem)
 
 
 def closed_or(answer: Answer, *statuses: int) -> None:

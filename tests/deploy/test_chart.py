@@ -29,10 +29,10 @@ from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
 from strew.version import VERSION
+from tests.deploy.chart import CHART, helm, pods, rendered, templates
 from tests.deploy.scraping import DEPLOY
 from tests.support.machines import Fleet
 from tests.support.processes import environment, run, until
-from tests.support.programs import program
 from tests.support.trees import make_file
 from tests.upgrade.released import source
 
@@ -40,7 +40,6 @@ pytestmark = pytest.mark.system
 
 validating = pytest.importorskip("kubernetes_validate")
 
-CHART = DEPLOY / "helm/strew"
 KUBERNETES = ("1.30", "1.37")
 
 FOREIGN = {"ServiceMonitor", "PrometheusRule"}
@@ -99,29 +98,6 @@ EVERYTHING: dict[str, Any] = {
         "dashboard": {"enabled": True},
     },
 }
-
-Manifests = dict[tuple[str, str], dict[str, Any]]
-
-
-def helm(
-    *words: str | Path, values: dict[str, Any] | None = None
-) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [program("helm"), *words, "--values", "-"],
-        input=json.dumps(values or {}),
-        capture_output=True,
-        text=True,
-    )
-
-
-def rendered(values: dict[str, Any] | None = None, chart: Path = CHART) -> Manifests:
-    """Every object by kind and name."""
-    done = helm("template", "strew", chart, "--namespace", "files", values=values)
-    assert done.returncode == 0, done.stderr
-    found = [manifest for manifest in yaml.load_all(done.stdout, yaml.CSafeLoader) if manifest]
-    manifests = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in found}
-    assert len(manifests) == len(found)
-    return manifests
 
 
 @pytest.mark.slow
@@ -207,18 +183,6 @@ def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluste
     assert [name for kind, name in theirs if kind in ("Secret", "Job")] == ["strew-join"]
     for workload in (theirs["DaemonSet", "strew-node"], theirs["StatefulSet", "strew-serve"]):
         assert '"secret": {"name": "theirs"' in json.dumps(workload)
-
-
-def templates(values: dict[str, Any], chart: Path = CHART) -> list[dict[str, Any]]:
-    """The templates of the pods of serve and of a node."""
-    manifests = rendered(values, chart)
-    workloads = (manifests["StatefulSet", "strew-serve"], manifests["DaemonSet", "strew-node"])
-    return [workload["spec"]["template"] for workload in workloads]
-
-
-def pods(values: dict[str, Any]) -> list[dict[str, Any]]:
-    """The specifications of the pods of serve and of a node."""
-    return [template["spec"] for template in templates(values)]
 
 
 def settings_of(values: dict[str, Any], folder: Path, chart: Path = CHART) -> list[Settings]:

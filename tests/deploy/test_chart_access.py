@@ -14,7 +14,7 @@ import pytest
 from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.security.access.tokens import DAY_S, id_of
 from strew.security.fleet_state import STATE_FILE, state_in
-from tests.deploy.test_chart import pods
+from tests.deploy.chart import pods
 from tests.support.machines import Fleet, Machine
 from tests.support.trees import make_file
 

@@ -20,14 +20,14 @@ import pytest
 from strew.content.reference import parse_address
 from strew.security.access.tokens import DAY_S
 from strew.security.vault import Vault
-from tests.agent.artifacts.test_pod_use import take
-from tests.agent.observe.test_metrics import TABLE
 from tests.deploy.scraping import DEPLOY, Prometheus
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.liars import Garbled, Liars
 from tests.support.machines import Fleet
+from tests.support.metrics import TABLE
 from tests.support.processes import until
 from tests.support.trees import make_file
+from tests.support.volumes import take
 
 pytestmark = pytest.mark.system
 

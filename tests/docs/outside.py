@@ -12,8 +12,8 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from strew.security.certificates.pem import TlsFiles
+from tests.mirrors.hub import COMMIT, publish
 from tests.mirrors.registry import Registry, image, layer
-from tests.mirrors.test_hub import COMMIT, publish
 from tests.mirrors.web_server import Source
 
 ADDRESS = "11.0.0.1"

@@ -7,10 +7,15 @@ from pathlib import Path
 import pytest
 
 from tests.experiments.lab.root import needs_root
+from tests.faults.harmed_races import (
+    RATE,
+    RATE_BYTES_PER_S,
+    race_in_a_flood,
+    race_with_liars,
+    races_of,
+)
 from tests.faults.liars import KINDS
 from tests.faults.races import Races, race, undisturbed_s
-from tests.faults.test_flood import RATE_BYTES_PER_S, race_in_a_flood, races_of
-from tests.faults.test_liars import RATE, race_with_liars
 from tests.support.machines import Fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

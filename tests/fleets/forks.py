@@ -8,6 +8,7 @@ import gc
 import os
 import runpy
 import socket
+import subprocess
 import sys
 from functools import cache
 from pathlib import Path
@@ -22,6 +23,14 @@ ROOT = Path(__file__).parents[2]
 def environment() -> dict[str, str]:
     """The variables of an interpreter that runs fleets."""
     return os.environ | VARIABLES | {"PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"}
+
+
+def python(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    """The runs need a process of their own: they fork, and their order depends on hashes."""
+    env = environment() | variables
+    return subprocess.run(
+        [sys.executable, *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
+    )
 
 
 def check_module(module: str, *words: str) -> None:

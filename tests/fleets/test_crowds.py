@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.fleets.test_fleets import python
+from tests.fleets.forks import python
 
 pytestmark = pytest.mark.slow
 

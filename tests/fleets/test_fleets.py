@@ -3,13 +3,11 @@ themselves run in `make test-seeds`."""
 
 import re
 import shlex
-import subprocess
-import sys
 
 import pytest
 
 from tests.fleets.download_methods import CELLS
-from tests.fleets.forks import ROOT, check_module, environment
+from tests.fleets.forks import check_module, python
 from tests.fleets.found import FOUND
 from tests.fleets.lasting.found import FOUND as FOUND_IN_YEARS
 from tests.fleets.releasing.found import FOUND as FOUND_IN_RELEASES
@@ -27,14 +25,6 @@ waiting.poll = poll
 runpy.run_module("tests.fleets", run_name="__main__", alter_sys=True)
 """
 """Runs seeds with a fault in each command that waits."""
-
-
-def python(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    """The runs need a process of their own: they fork, and their order depends on hashes."""
-    env = environment() | variables
-    return subprocess.run(
-        [sys.executable, *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
-    )
 
 
 def test_a_seed_replays_in_another_process_and_after_other_seeds() -> None:

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from strew.mirrors.engine.fetch import NEXT_PEER_S
-from tests.mirrors.test_locking import HERE, read, source
-from tests.mirrors.test_url import content
+from tests.mirrors.urls import content
+from tests.mirrors.virtual_source import HERE, read, source
 from tests.mirrors.web_server import Source
 from tests.support.virtual_hosts import with_key
 from tests.virtual.world import World

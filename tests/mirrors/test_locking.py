@@ -2,29 +2,20 @@
 
 import random
 import time
-import urllib.request
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.mirrors.hub import COMMIT, FILES, REPOSITORY, publish
 from tests.mirrors.registry import OCI, image, layer
-from tests.mirrors.test_hub import COMMIT, FILES, REPOSITORY, publish
+from tests.mirrors.virtual_source import HERE, read
+from tests.mirrors.virtual_source import source as source
 from tests.mirrors.web_server import Source
 from tests.support.processes import until
 from tests.support.virtual_hosts import Host, with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-HERE = "10.0.0.250"
-"""The address of the test in the virtual world."""
-
-
-@pytest.fixture
-def source(virtual: World) -> Iterator[Source]:
-    with Source({}, host=HERE, port=8000) as source:
-        yield source
 
 
 def mirrors(world: World, *flags: str) -> tuple[Host, list[Host]]:
@@ -37,11 +28,6 @@ def mirrors(world: World, *flags: str) -> tuple[Host, list[Host]]:
 def lock(tracker: Host, nodes: list[Host]) -> None:
     tracker.result("lock")
     until(lambda: all(node.state == "locked" for node in nodes), "the nodes to hear of it", 5)
-
-
-def read(node: Host, path: str) -> bytes:
-    with urllib.request.urlopen(f"http://{node.machine.host}:7300{path}", timeout=60) as answer:
-        return bytes(answer.read())
 
 
 def asked(source: Source, part: str, method: str = "GET") -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import http.client
-import random
 import re
 import shutil
 import subprocess
@@ -14,7 +13,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -26,42 +25,25 @@ from strew.errors import UnavailableError
 from strew.mirrors.service import Mirrors
 from strew.mirrors.serving.body import WITHHELD_BYTES
 from strew.settings.config import load
+from tests.mirrors.urls import (
+    CUT,
+    MIRROR,
+    SIZE_BYTES,
+    WITHIN_S,
+    content,
+    opened,
+    read,
+    read_by_all,
+    saved_by,
+    three_mirrors,
+    through,
+)
+from tests.mirrors.urls import own_nodes as own_nodes
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 
-SIZE_BYTES = 3_000_000
-WITHIN_S = 60.0
-MIRROR = ("--mirror", "url", "--mirror-upstream", "127.0.0.1")
-CUT = (http.client.IncompleteRead, ConnectionError)
 NAMES = ("one", "two", "three")
-
-
-def content(seed: int, size_bytes: int = SIZE_BYTES) -> bytes:
-    return random.Random(seed).randbytes(size_bytes)
-
-
-def through(node: Machine, url: str) -> str:
-    return f"http://{node.at}/url/{url}"
-
-
-def opened(
-    node: Machine, url: str, within_s: float = WITHIN_S, **headers: str
-) -> http.client.HTTPResponse:
-    request = urllib.request.Request(through(node, url), headers=headers)
-    answer = urllib.request.urlopen(request, timeout=within_s)
-    assert isinstance(answer, http.client.HTTPResponse)
-    return answer
-
-
-def read(node: Machine, url: str, within_s: float = WITHIN_S, **headers: str) -> bytes:
-    with opened(node, url, within_s, **headers) as answer:
-        return answer.read()
-
-
-def read_by_all(nodes: list[Machine], url: str) -> list[bytes]:
-    with ThreadPoolExecutor() as pool:
-        return list(pool.map(lambda node: read(node, url), nodes))
 
 
 def source_bytes(node: Machine) -> float:
@@ -71,39 +53,16 @@ def source_bytes(node: Machine) -> float:
     return float(found[1]) if found else 0.0
 
 
-def saved_by(node: Machine) -> str:
-    """All that is in its index."""
-    return "".join(path.read_text("latin-1") for path in node.data.glob("index.sqlite*"))
-
-
 def status(node: Machine, url: str, **headers: str) -> int:
     with pytest.raises(urllib.error.HTTPError) as error:
         read(node, url, **headers)
     return error.value.code
 
 
-@contextmanager
-def three_mirrors(folder: Path) -> Iterator[Fleet]:
-    """Nodes without a tracker."""
-    with Fleet(folder, empty=True) as fleet:
-        one = fleet.member("one", *MIRROR)
-        fleet.member("two", *MIRROR, by=[one.at])
-        fleet.member("three", *MIRROR, by=[one.at])
-        fleet.all_know()
-        yield fleet
-
-
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     with three_mirrors(tmp_path_factory.mktemp("mirrors")) as fleet:
         yield fleet
-
-
-@pytest.fixture
-def own_nodes(tmp_path: Path) -> Iterator[list[Machine]]:
-    """For a test on the virtual clock."""
-    with three_mirrors(tmp_path) as fleet:
-        yield list(fleet.machines.values())
 
 
 @pytest.fixture

@@ -1,37 +1,18 @@
 """Manifests travel as patches or compressed, to those who ask for that."""
 
-import random
-
 import pytest
 
 from strew.api.client.arriving import Arriving
 from strew.api.server.gate import Guard
-from strew.content.chunker import params_for
-from strew.content.listing import Entry
-from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError
 from strew.packing.manifests import packed, unpacked
 from strew.protocol.name_index import NameIndex
 from strew.security.access.confinement import Confinement
 from strew.security.access.reading import Limit
-from tests.api.client.test_arriving import on_its_way
+from tests.api.arriving import on_its_way
+from tests.packing.contents import NEW, OLD, folder
 from tests.tracker.served import served
 
-
-def folder(version):
-    paths = [f"app-{version}", *(f"module-with-a-long-name-{n:04}.py" for n in range(999))]
-    return Manifest.build(
-        name="app",
-        is_tree=True,
-        mode=0o755,
-        entries=[Entry(path, "file", 0o644, 6000) for path in paths],
-        params=params_for(6_000_000),
-        lengths=[60_000] * 100,
-        digests=random.Random(version).randbytes(32) + random.Random(0).randbytes(32 * 99),
-    )
-
-
-OLD, NEW = folder(1), folder(2)
 PATCH = packed(NEW.raw, OLD.raw)
 
 

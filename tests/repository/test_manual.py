@@ -27,9 +27,9 @@ from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.telemetry import view
 from strew.telemetry.causes import CAUSES
-from tests.agent.observe.test_metrics import TABLE
 from tests.docs.pages import PAGES, PROMPT, PROTOCOL_PAGE, ROOT, lines_missing, section_of, steps_in
 from tests.docs.reader import follow, run_in_own_network
+from tests.support.metrics import TABLE
 from tests.support.ports import own_port
 from tests.support.processes import Running, environment, run, until
 

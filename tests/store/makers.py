@@ -5,6 +5,7 @@ import os
 import random
 import stat
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -125,3 +126,24 @@ def fetched(folder: Path, path: Path, kept: KeptAttributes, *, keeps_owners: boo
     finally:
         origin.close()
         node.close()
+
+
+def manifest_of(folder: Path, name: str) -> Manifest:
+    store = DiskStore(folder / "store")
+    try:
+        return store.ingest(folder / name)
+    finally:
+        store.close()
+
+
+def append(path):
+    with path.open("ab") as file:
+        file.write(b"line\n")
+
+
+def refuse(patched: pytest.MonkeyPatch, names: str, number: int) -> None:
+    def refused(*words: Any, **more: Any) -> Any:
+        raise OSError(number, os.strerror(number))
+
+    for name in names.split():
+        patched.setattr(os, name, refused)

@@ -17,8 +17,8 @@ from strew.store.system import owners
 from strew.store.system.pool import FilePool
 from strew.store.target import shape
 from strew.store.target.mark import followed
+from tests.store.makers import refuse
 from tests.store.merges import merge, texts, write
-from tests.store.test_other_disks import refuse
 from tests.support.users import ROOT_ONLY
 
 

@@ -15,8 +15,8 @@ from strew.content.manifest import Manifest
 from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
+from tests.store.kills import CALLS
 from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_bytes
-from tests.store.test_kill import CALLS
 from tests.support.memory_store import MemoryStore
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_flushes", "no_other_processes")]

@@ -13,21 +13,13 @@ from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system import posix
 from strew.store.target import shape
-from tests.store.makers import copy_chunks, fetch, noise, write_file
+from tests.store.makers import copy_chunks, fetch, noise, refuse, write_file
 from tests.support.memory_store import MemoryStore
 
 REASONS = [
     *(errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV, errno.EMLINK, errno.EACCES, errno.ENOSYS),
     errno.EINVAL,
 ]
-
-
-def refuse(patched: pytest.MonkeyPatch, names: str, number: int) -> None:
-    def refused(*words: Any, **more: Any) -> Any:
-        raise OSError(number, os.strerror(number))
-
-    for name in names.split():
-        patched.setattr(os, name, refused)
 
 
 def make(folder: Path, seed: int = 1) -> Path:

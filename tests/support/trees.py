@@ -1,5 +1,7 @@
 """Trees of real files: the Python that runs the tests, a new version of it, exact comparison."""
 
+from __future__ import annotations
+
 import os
 import random
 import shutil
@@ -148,3 +150,11 @@ def make_file(path: Path, size_bytes: int, seed: int = 7) -> Path:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(random.Random(seed).randbytes(size_bytes))
     return path
+
+
+def content_of(folder: Path) -> dict[str, bytes]:
+    return {
+        path.relative_to(folder).as_posix(): path.read_bytes()
+        for path in folder.rglob("*")
+        if path.is_file()
+    }

@@ -1,5 +1,7 @@
 """A tracker on a loopback port, for tests that speak HTTP to it."""
 
+import contextlib
+import json
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -14,11 +16,13 @@ from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
-from strew.content.reference import Address
+from strew.content.reference import Address, Name
+from strew.discovery.announce.protocol import Holding
 from strew.fleet_key import FleetKey
 from strew.tracker.service import NameKeys, Tracker
 from strew.tracker.state.clock import SteadyClock
 from strew.tracker.state.state import MemoryState, StateStore
+from tests.discovery.announce.makers import announce
 
 KEY = FleetKey(bytes(range(32)))
 OTHER_KEY = FleetKey(bytes(32))
@@ -75,3 +79,23 @@ def manifest(name: str, content: bytes = b"bytes") -> Manifest:
         lengths=[len(content)],
         digests=digest_of(content),
     )
+
+
+APP = manifest("app.bin")
+
+
+def whole(origin: bool = False) -> Holding:
+    return Holding(artifact=APP.id, have_chunks=1, chunk_count=1, state="seeding", origin=origin)
+
+
+async def published(on: Served, tag: str = "v1") -> None:
+    await on.client.put_manifest(APP.id, APP.raw)
+    await on.client.announce(announce(1, whole(origin=True)))
+    await on.client.publish(Name("app", tag), APP.id)
+
+
+@asynccontextmanager
+async def stream(on: Served) -> AsyncIterator[str]:
+    """An open event stream; its id."""
+    async with contextlib.aclosing(on.client.events()) as events:
+        yield json.loads((await anext(events)).data)["stream"]

@@ -8,14 +8,12 @@ import pytest
 from strew.cli.commands import status
 from strew.client.fleet.addresses import label_of
 from strew.client.fleet.status import fleet_status, transfer_status
-from strew.discovery.announce.protocol import Announce, Holding
-from strew.telemetry.site_map import SiteLinks
+from strew.discovery.announce.protocol import Holding
 from strew.tracker.boards import observer
 from strew.tracker.fleet_sites import APART_S_PER_MACHINE, FleetSites
-from tests.discovery.announce.makers import announce, peer_id
+from tests.discovery.announce.makers import peer_id
 from tests.tracker.served import manifest, served
-
-ZONES = {1: "eu/fra/rack1", 2: "eu/fra/rack2", 3: "us"}
+from tests.tracker.sites import ZONES, in_site
 
 
 @pytest.fixture(autouse=True)
@@ -23,14 +21,6 @@ def no_regular_updates(monkeypatch: pytest.MonkeyPatch) -> None:
     """A regular update between two announces would make a map of only some nodes, and the test's
     own update would then come too soon for a new one."""
     monkeypatch.setattr(observer, "TICK_S", 1e9)
-
-
-def in_site(number: int, *holdings: Holding, far: bool = True) -> Announce:
-    near = () if number == 3 else (peer_id(3 - number),)
-    links = SiteLinks(near=near, far=((peer_id(1 if number == 3 else 3), 0.09),) if far else ())
-    return msgspec.structs.replace(
-        announce(number, *holdings), zone=ZONES[number], site_links=links
-    )
 
 
 async def test_status_lists_the_sites_of_an_idle_fleet() -> None:

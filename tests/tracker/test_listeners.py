@@ -1,7 +1,6 @@
 """Nodes that listen to events announce rarely, and are forgotten soon after they left."""
 
 import contextlib
-import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -15,7 +14,7 @@ from strew.discovery.announce.registry import (
 )
 from tests.agent.gossiping_fleet import until
 from tests.discovery.announce.makers import announce, peer_id
-from tests.tracker.served import Served, served
+from tests.tracker.served import Served, served, stream
 
 FLEET = 3000
 
@@ -35,13 +34,6 @@ async def large_fleet(clock: Clock) -> AsyncIterator[Served]:
         for number in range(10, FLEET):
             await on.tracker.announce(announce(number), "127.0.0.1", "127.0.0.1")
         yield on
-
-
-@asynccontextmanager
-async def stream(on: Served) -> AsyncIterator[str]:
-    """An open event stream; its id."""
-    async with contextlib.aclosing(on.client.events()) as events:
-        yield json.loads((await anext(events)).data)["stream"]
 
 
 @pytest.mark.slow

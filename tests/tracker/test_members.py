@@ -19,9 +19,7 @@ from strew.tracker.view.fleet import OVERDUE_S
 from tests.agent.gossiping_fleet import until
 from tests.discovery.announce.makers import announce, artifact_id, peer_id
 from tests.tracker.members import Rumours, member
-from tests.tracker.served import Served, served
-from tests.tracker.test_listeners import stream
-from tests.tracker.test_service import APP, whole
+from tests.tracker.served import APP, Served, served, stream, whole
 
 pytestmark = pytest.mark.virtual
 

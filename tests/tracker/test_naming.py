@@ -6,40 +6,19 @@ import msgspec
 import pytest
 
 from strew.api.formats.values import PublishRequest
-from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.naming import AHEAD_MAX_S
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
-from strew.protocol.publication import Publication, Signature
+from strew.protocol.publication import Publication
 from strew.security.trust import dsse
-from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from strew.security.trust.policy import Trust
 from strew.security.trust.signing import Signatory
 from tests.discovery.announce.makers import announce
 from tests.security.trust.makers import ALICE, BOB, MALLORY, YEAR_S
-from tests.tracker.served import Served, served
-from tests.tracker.test_service import APP, whole
+from tests.tracker.served import APP, Served, served, whole
+from tests.tracker.signing import ALICES, Office
 
 NAME = Name("app", "v1")
-ALICES = Signatory((ALICE,), YEAR_S)
-
-
-class Office:
-    """The keys of a tracker in memory: signs as Bob, and believes Alice as well."""
-
-    def __init__(self) -> None:
-        self.signatory = Signatory((BOB,), YEAR_S)
-        self.kept: dict[ArtifactId, tuple[Signature, ...]] = {}
-        self._trust = Trust([Anchor(ALICE.public, "app:*")], own=[BOB.public])
-
-    def admits(self, publication: Publication) -> bool:
-        return self._trust.admits(publication)
-
-    def witness(
-        self, artifact: ArtifactId, manifest: bytes, signatures: tuple[Signature, ...] = ()
-    ) -> None:
-        self.kept[artifact] = signatures or self.signatory.sign_manifest(manifest)
 
 
 async def ready(on: Served) -> None:

@@ -16,20 +16,9 @@ from strew.content.reference import Name
 from strew.discovery.announce.protocol import Holding
 from strew.errors import DeniedError, IntegrityError, NotFoundError, UnavailableError, UsageError
 from tests.discovery.announce.makers import announce, artifact_id, peer_id
-from tests.tracker.served import KEY, OTHER_KEY, Served, manifest, served
+from tests.tracker.served import APP, KEY, OTHER_KEY, manifest, published, served, whole
 
 V1 = "/api/v1"
-APP = manifest("app.bin")
-
-
-def whole(origin: bool = False) -> Holding:
-    return Holding(artifact=APP.id, have_chunks=1, chunk_count=1, state="seeding", origin=origin)
-
-
-async def published(on: Served, tag: str = "v1") -> None:
-    await on.client.put_manifest(APP.id, APP.raw)
-    await on.client.announce(announce(1, whole(origin=True)))
-    await on.client.publish(Name("app", tag), APP.id)
 
 
 def bearer(token: str) -> dict[str, str]:

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.mirrors.imports.test_publishing import content_of
-from tests.mirrors.test_hub import COMMIT, FILES, publish
+from tests.mirrors.hub import COMMIT, FILES, publish
 from tests.mirrors.web_server import Source
 from tests.support.members import Members
+from tests.support.trees import content_of
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,5 @@
 """What an order to delete leaves alone, between the real parts of a process."""
 
-import asyncio
 import os
 from types import SimpleNamespace
 
@@ -9,49 +8,23 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from strew.agent.artifacts.disk.deleting import AT_ONCE, Deleter, abandon_elsewhere
-from strew.agent.artifacts.disk.space import Space
 from strew.agent.artifacts.retention.name_holds import NameHolds
-from strew.agent.artifacts.retention.retention import Retention
 from strew.agent.artifacts.running.targets import Followed
 from strew.errors import DiskError, NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.values import StoredArtifact
 from strew.tasks import Tasks
+from tests.agent.artifacts.lone_node import node as node
+from tests.agent.artifacts.lone_node import stored_in
+from tests.agent.artifacts.lone_node import without_retention as without_retention
 from tests.agent.artifacts.test_fetches import named
-from tests.agent.artifacts.test_holds import DATA, Stalling, manifest_of, put_all
+from tests.agent.artifacts.test_holds import DATA, Stalling, manifest_of
 from tests.agent.gossiping_fleet import member, until
-
-
-@pytest.fixture
-def without_retention(monkeypatch):
-    """Its checks and those of the disk would unpin and delete, at any moment, what a test has put
-    into the store."""
-
-    async def check(self):
-        pass
-
-    monkeypatch.setattr(Retention, "check", check)
-    monkeypatch.setattr(Space, "run", lambda self, pin: asyncio.Event().wait())
-
-
-@pytest.fixture
-async def node(tmp_path, without_retention):
-    async with member(tmp_path / "node", store=Stalling) as node:
-        yield node
 
 
 def deleter_of(node, *named):
     """`named` are the listed artifacts that a name holds."""
     return Deleter(node.store, node.swarms, node.artifacts, named, has_releases=False)
-
-
-def stored_in(node, tmp_path, target=None, data=DATA):
-    """Put a complete artifact into the store, which no state machine knows of."""
-    manifest = manifest_of(tmp_path, data)
-    node.store.begin(manifest, target)
-    put_all(node.store, manifest, data)
-    node.store.finish(manifest.id)
-    return node.store.find(manifest.id)
 
 
 @pytest.mark.parametrize("before", ["pinned", "kept", ""])

@@ -7,8 +7,8 @@ import hashlib
 import os
 import random
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from strew.agent.artifacts.contents.feeding import long_chunk_bytes
-from strew.agent.artifacts.running.holds import Wish
 from strew.agent.artifacts.running.targets import GivenPath
 from strew.agent.process import Process
 from strew.agent.roles.guest import open_guest
@@ -26,76 +25,21 @@ from strew.content.digest import ArtifactId
 from strew.content.listing import Entry
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import next_version
-from strew.discovery.announce.protocol import Peer
 from strew.errors import InputChangedError, NoRoomError, NotFoundError, StrewError, UsageError
-from strew.lifecycle.holds import Hold, HoldKind, Inside
+from strew.lifecycle.holds import Hold, HoldKind
 from strew.store.disk import DiskStore
 from strew.store.system.posix import no_room_error
+from tests.agent.artifacts.feeding import DATA, HALF, Program, Source, download, nodes, peer
 from tests.agent.artifacts.test_fetches import KEY, settings_in
-from tests.agent.gossiping_fleet import content, member, serving, until, write
-from tests.agent.install.test_early import follower, hidden, pushed
+from tests.agent.gossiping_fleet import content, serving, until, write
+from tests.agent.install.uploads import follower, hidden, pushed
 
-DATA = random.Random(1).randbytes(3_000_000)
-HALF = len(DATA) // 2
 ROOT = Entry("file", "file", 0o644, len(DATA))
-
-
-class Source:
-    """Sends the first half at once, and the rest when `goes_on` is set."""
-
-    def __init__(self, data: bytes = DATA) -> None:
-        self._data = data
-        self.goes_on = asyncio.Event()
-        self.sent_bytes = 0
-
-    async def read(self, offset_bytes: int) -> AsyncGenerator[bytes, None]:
-        for start in range(offset_bytes, len(self._data), 50_000):
-            if start >= HALF:
-                await self.goes_on.wait()
-            piece = self._data[start : start + 50_000]
-            self.sent_bytes += len(piece)
-            yield piece
-
-
-class Program:
-    """Reads a range through a node."""
-
-    def __init__(
-        self, node: Process, what: Wish | ArtifactId, start: int = 0, end: int = len(DATA)
-    ) -> None:
-        self.data = bytearray()
-        content = what.transfer if isinstance(what, Wish) else what
-        self.ended = asyncio.ensure_future(self._read(node.streams.read(content, start, end)))
-
-    async def _read(self, stream: AsyncGenerator[bytes, None]) -> bytes:
-        async with asyncio.timeout(90.0):
-            async for piece in stream:
-                self.data += piece
-        return bytes(self.data)
-
-
-def peer(node: Process, *, complete: bool = False) -> Peer:
-    return Peer(node.identity.node, *node.address, complete=complete)
-
-
-def download(node: Process, artifact: ArtifactId, peers: Iterable[Peer]) -> Wish:
-    wish = node.artifacts.want(artifact, HoldKind.CACHE, Inside.CACHE)
-    node.artifacts.name_peers(wish.transfer, peers)
-    return wish
 
 
 async def make_room(node: Process, kind: HoldKind, folder: Path, need_bytes: int) -> bool:
     error = no_room_error(str(folder / "file"), need_bytes, 0)
     return await node.space.make_room(Hold(kind, folder), error, node.retention.check)
-
-
-@asynccontextmanager
-async def nodes(folder: Path, count: int, **settings: Any) -> AsyncIterator[list[Process]]:
-    async with AsyncExitStack() as running:
-        yield [
-            await running.enter_async_context(member(folder / str(number), **settings))
-            for number in range(count)
-        ]
 
 
 @pytest.mark.slow

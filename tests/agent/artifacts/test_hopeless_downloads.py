@@ -12,7 +12,7 @@ from strew.lifecycle.holds import HoldKind
 from tests.agent.artifacts.test_holds import DATA
 from tests.agent.artifacts.test_repairs import rot
 from tests.agent.gossiping_fleet import member, serving, until, write
-from tests.agent.install.test_early import pushed
+from tests.agent.install.uploads import pushed
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

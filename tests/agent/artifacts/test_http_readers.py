@@ -13,26 +13,10 @@ from strew.agent.artifacts.running.http_readers import COPIES_MAX, FINISH_S, IDL
 from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NoRoomError, NotFoundError
 from strew.lifecycle.holds import Hold, HoldKind
-from tests.agent.gossiping_fleet import KEY, push, serving, until, write
+from tests.agent.artifacts.http_reading import DATA, chunk, fetch, url_of
+from tests.agent.gossiping_fleet import push, serving, until, write
 
 pytestmark = pytest.mark.virtual
-
-DATA = random.Random(1).randbytes(1_000_000)
-
-
-def url_of(node, artifact, path="app"):
-    host, port = node.address
-    return f"http://{host}:{port}/files/{artifact}/{path}?token={KEY.read_token(artifact)}"
-
-
-async def fetch(url, **headers):
-    """The status and the body, over a connection of its own."""
-    async with aiohttp.ClientSession() as session, session.get(url, headers=headers) as answer:
-        return answer.status, await answer.read()
-
-
-async def chunk(node, artifact, index):
-    return await fetch(f"{url_of(node, artifact, '')}&chunk={index}")
 
 
 async def first_version(origin, folder, reference="app:1", data=DATA):

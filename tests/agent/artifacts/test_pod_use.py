@@ -14,15 +14,15 @@ import pytest
 
 import strew
 from strew.agent.artifacts.retention.pod_use import OwnPods
-from strew.agent.volumes.calls import Release, Take
+from strew.agent.volumes.calls import Release
 from strew.agent.volumes.keeping import VolumeUse
 from strew.protocol.releases import VOLUMES_MAX, Deployment, Pods
 from strew.tracker.view import followers
-from tests.agent.volumes.test_volumes import ask
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, call, environment, until
 from tests.support.trees import make_file
+from tests.support.volumes import ask, take
 
 CHECKS_S = 70.0
 """Two checks of a process."""
@@ -40,10 +40,6 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
 def push(fleet: Fleet, at: Machine, reference: str, seed: int, size_bytes: int = 1000) -> str:
     file = make_file(fleet.folder / "source/model/weights", size_bytes, seed)
     return fleet.publish(file.parent, reference, at)
-
-
-def take(node: Machine, pod: str, reference: str) -> str:
-    return ask(node, Take(pod, pod, reference, ("*",))).artifact
 
 
 def mount(node: Machine, pod: str, reference: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.artifacts.running.http_readers import IDLE_S
 from strew.lifecycle.holds import HoldKind
-from tests.agent.artifacts.test_http_readers import DATA, chunk
+from tests.agent.artifacts.http_reading import DATA, chunk
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

@@ -9,9 +9,9 @@ from strew.agent.artifacts.contents import cached
 from strew.agent.artifacts.downloads.repairs import Repairs
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import Invited
-from tests.agent.artifacts.test_deleting import node as node
-from tests.agent.artifacts.test_deleting import stored_in
-from tests.agent.artifacts.test_deleting import without_retention as without_retention
+from tests.agent.artifacts.lone_node import node as node
+from tests.agent.artifacts.lone_node import stored_in
+from tests.agent.artifacts.lone_node import without_retention as without_retention
 from tests.agent.artifacts.test_holds import DATA, manifest_of
 from tests.agent.gossiping_fleet import until
 

@@ -11,7 +11,7 @@ from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.artifacts.running.http_readers import IDLE_S
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
-from tests.agent.artifacts.test_http_readers import DATA, chunk
+from tests.agent.artifacts.http_reading import DATA, chunk
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.support.machines import Fleet
 from tests.support.trees import make_file

@@ -7,12 +7,12 @@ from strew.errors import DiskError, NotFoundError, UsageError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.protocol.messages import ChunksWanted, Closed, Declined, StateChanged
 from strew.tasks import Tasks
-from tests.agent.artifacts.test_deleting import node as node
-from tests.agent.artifacts.test_deleting import stored_in
-from tests.agent.artifacts.test_deleting import without_retention as without_retention
+from tests.agent.artifacts.lone_node import node as node
+from tests.agent.artifacts.lone_node import stored_in
+from tests.agent.artifacts.lone_node import without_retention as without_retention
+from tests.agent.artifacts.stores import download, want
 from tests.agent.artifacts.test_fetches import named
 from tests.agent.artifacts.test_holds import DATA, manifest_of, receive_all
-from tests.agent.artifacts.test_steps import download, want
 from tests.agent.gossiping_fleet import until
 
 

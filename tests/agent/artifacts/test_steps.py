@@ -9,25 +9,13 @@ from strew.agent.artifacts.running.targets import Followed, GivenPath
 from strew.errors import DiskError, IntegrityError, UsageError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.lifecycle.states import LifeState
-from tests.agent.artifacts.test_deleting import node as node
-from tests.agent.artifacts.test_deleting import stored_in
-from tests.agent.artifacts.test_deleting import without_retention as without_retention
+from tests.agent.artifacts.lone_node import node as node
+from tests.agent.artifacts.lone_node import stored_in
+from tests.agent.artifacts.lone_node import without_retention as without_retention
+from tests.agent.artifacts.stores import download, want
 from tests.agent.artifacts.test_fetches import named
 from tests.agent.artifacts.test_holds import DATA, manifest_of, put_all, receive_all
 from tests.agent.gossiping_fleet import until, write
-
-
-def want(node, manifest, place=Inside.STORE, kind=None):
-    kinds = {Inside.CACHE: HoldKind.CACHE, Inside.STORE: HoldKind.REQUEST}
-    kind = kind or kinds.get(place, HoldKind.PATH)
-    return node.artifacts.want(manifest.id, kind, place, manifest=manifest)
-
-
-async def download(node, manifest, place=Inside.STORE, kind=None):
-    await (wish := want(node, manifest, place, kind)).joined()
-    receive_all(node, manifest)
-    return await wish.finished
-
 
 # --- locating ------------------------------------------------------------------------------------
 

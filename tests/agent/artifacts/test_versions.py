@@ -16,27 +16,10 @@ from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.history import History, SavedHistory
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import TAKEN_BACK_S, Publication
+from tests.support.publications import artifact, published
 
 DAY_S = 86_400.0
 NOW_S = 1_700_000_000.0
-
-
-def artifact(number: int) -> ArtifactId:
-    return ArtifactId(f"blake3:{number:08x}{56 * '0'}")
-
-
-def published(reference: str, number: int, at_s: float, **more: float) -> Publication:
-    """A name of version `number`, published at this time."""
-    return Publication(
-        reference=reference,
-        artifact=artifact(number),
-        version=int(at_s * 1000),
-        size_bytes=1,
-        chunk_count=1,
-        published_s=at_s,
-        name="app",
-        **more,  # type: ignore[arg-type]
-    )
 
 
 @pytest.fixture(autouse=True)

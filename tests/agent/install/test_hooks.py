@@ -3,7 +3,6 @@
 import os
 import signal
 from pathlib import Path
-from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
@@ -13,11 +12,7 @@ from strew.settings.hook import Hook
 from strew.tasks import in_thread
 from tests.agent.artifacts.test_holds import Stalling
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-
-
-def running(into: Path, line: str) -> dict[str, Any]:
-    """The settings of a node with this hook."""
-    return {"into": into, "run": (Hook("*:*", line),)}
+from tests.agent.install.names import running
 
 
 def ended_text(data: Path) -> str:

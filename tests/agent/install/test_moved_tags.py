@@ -9,7 +9,7 @@ from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.store.disk import DiskStore
 from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, serving, until, write
-from tests.agent.install.test_early import StuckStore, follower, pushed, uploading
+from tests.agent.install.uploads import StuckStore, follower, pushed, uploading
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

@@ -30,7 +30,7 @@ from tests.agent.gossiping_fleet import (
     until,
     write,
 )
-from tests.agent.install.test_wanted import A, B, C, index_of, record_of
+from tests.agent.install.names import A, B, C, index_of, record_of
 
 SETTLED_S = 10.0
 """After this time, nothing that an earlier event has caused is still to come."""

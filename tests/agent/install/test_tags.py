@@ -9,7 +9,7 @@ import pytest
 from strew.agent.install.hooks import TAG_WITHIN_S
 from strew.protocol.tags import SavedTags
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.install.test_hooks import running
+from tests.agent.install.names import running
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

@@ -20,29 +20,10 @@ from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.envelope import envelope_of
 from strew.protocol.history import History, SavedHistory
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication
 from strew.protocol.releases import Position
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.test_holds import manifest_of, put_all
-
-
-def record_of(reference, artifact, version=1, name="app"):
-    facts = {"size_bytes": 1, "chunk_count": 1, "published_s": 1.0, "name": name}
-    return Publication(reference=reference, artifact=artifact, version=version, **facts)
-
-
-def index_of(*records):
-    names = NameIndex()
-    for record in records:
-        names.put(record)
-    return names
-
-
-def short(artifact):
-    return artifact.partition(":")[2][:8]
-
-
-A, B, C = (artifact_id_of(letter) for letter in (b"a", b"b", b"c"))
+from tests.agent.install.names import A, B, C, index_of, record_of, short
 
 
 @pytest.mark.parametrize("seed", range(10))

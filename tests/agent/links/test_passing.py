@@ -30,7 +30,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.packing import Form
 from strew.protocol.streams import SLICE_BYTES_MIN, Route
-from tests.agent.artifacts.test_feeding import Program, Source, download, nodes, peer
+from tests.agent.artifacts.feeding import Program, Source, download, nodes, peer
 from tests.agent.gossiping_fleet import until, write
 
 pytestmark = pytest.mark.slow

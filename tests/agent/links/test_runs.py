@@ -20,7 +20,7 @@ from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader, unpack_chunk_head
 from strew.protocol.messages import Role
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
-from tests.agent.install.test_early import uploading
+from tests.agent.install.uploads import uploading
 
 SIZE_BYTES = 16 << 20
 

@@ -13,7 +13,7 @@ import pytest
 from strew.agent.links import zone_check
 from strew.net.sockets import hosts, switches
 from strew.telemetry.site_map import STRETCHED_ZONE
-from tests.agent.fleet.test_reach import Office
+from tests.agent.offices import Office
 from tests.virtual.machines import Site
 from tests.virtual.network import Endpoint
 

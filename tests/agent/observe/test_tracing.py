@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from strew.agent.observe.tracing import trace_id_of
-from tests.client.get.test_download_without_node import outsider_of
+from tests.client.get.outsiders import outsider_of
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import Fleet
 from tests.support.processes import call, environment, until

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import random
 
 import pytest
 
@@ -11,16 +10,9 @@ from strew.agent.fallbacks import NO_SENDER
 from strew.agent.packs.packs import KEPT_S, SWEEP_EVERY_S
 from strew.protocol.messages import swarm_key_of
 from tests.agent.gossiping_fleet import content, member, publish, until, write
+from tests.packing.contents import SIZE_BYTES, version
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-SIZE_BYTES = 1_000_000
-
-
-def version(number):
-    data = bytearray(random.Random(1).randbytes(SIZE_BYTES))
-    data[::10_000] = bytes([number]) * (SIZE_BYTES // 10_000)
-    return bytes(data)
 
 
 def unpatched(node):

@@ -13,10 +13,10 @@ from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.signing import Signatory
-from tests.agent.artifacts.test_deleting import without_retention as without_retention
+from tests.agent.artifacts.lone_node import without_retention as without_retention
 from tests.agent.artifacts.test_holds import manifest_of
 from tests.agent.gossiping_fleet import member
-from tests.agent.install.test_early import STRANGER
+from tests.agent.install.uploads import STRANGER
 
 PUBLISHER = Signatory((SigningKey(b"p" * 32),), 3600.0)
 

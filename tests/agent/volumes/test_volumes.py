@@ -2,21 +2,17 @@
 
 import asyncio
 import os
-import socket
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from strew.agent.volumes import folder, keeping
 from strew.agent.volumes.calls import (
-    SOCKET_NAME_FILE,
     Answer,
-    Call,
     ListPods,
     Release,
     Take,
@@ -34,6 +30,7 @@ from strew.tasks import running
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import make_file
+from tests.support.volumes import ask
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -56,13 +53,6 @@ def push(fleet: Fleet, reference: str, seed: int, size_bytes: int = 100_000) -> 
     file = make_file(fleet.folder / "source/model/weights", size_bytes, seed)
     fleet.publish(file.parent, reference, fleet.machines["serve"])
     return file.read_bytes()
-
-
-def ask(node: Machine, call: Call) -> Answer:
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(b"\0" + (node.data / SOCKET_NAME_FILE).read_bytes())
-        connection.sendall(msgspec.json.encode(call) + b"\n")
-        return msgspec.json.decode(connection.recv(1 << 16), type=Answer)
 
 
 def take(node: Machine, volume: str, reference: str) -> Answer:

@@ -1,26 +1,15 @@
 """A manifest goes on to other nodes while it arrives, over real connections."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
 from strew.api.client.arriving import Arriving
 from strew.errors import UnavailableError
-from tests.api.handlers.test_redirects import APP
-from tests.tracker.served import KEY, Served, served
+from tests.api.arriving import APP, on_its_way
+from tests.tracker.served import KEY
 
 HALF = len(APP.raw) // 2
-
-
-@asynccontextmanager
-async def on_its_way(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Served, Arriving]]:
-    """A process to which somebody else sends the manifest."""
-    async with served() as on:
-        arriving = Arriving()
-        monkeypatch.setattr(on.tracker.fleet, "arriving", lambda _: arriving)
-        yield on, arriving
 
 
 async def test_half_of_it_is_passed_on_before_the_rest_is_here(

@@ -9,33 +9,12 @@ import pytest
 
 from strew.api.client.connection import REFERRED, Referral, referral_in
 from strew.api.formats.values import PORT
-from strew.content.chunker import params_for
-from strew.content.digest import digest_of
-from strew.content.listing import Entry
-from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce import redirects
 from strew.discovery.announce.redirects import ANSWERED_MAX
 from strew.errors import ProtocolError, UsageError
+from tests.api.arriving import APP
 from tests.tracker.served import KEY, Served, manifest, served
-
-CHUNKS = 20_000
-"""Their manifest has 0.7 MB: more than fits between two sockets, one of which is not read."""
-
-
-def large() -> Manifest:
-    return Manifest.build(
-        name="app",
-        is_tree=False,
-        mode=0o644,
-        entries=[Entry(path="app", kind="file", mode=0o644, size_bytes=CHUNKS)],
-        params=params_for(CHUNKS),
-        lengths=[1] * CHUNKS,
-        digests=b"".join(digest_of(b"%d" % index) for index in range(CHUNKS)),
-    )
-
-
-APP = large()
 
 
 @pytest.fixture(autouse=True)

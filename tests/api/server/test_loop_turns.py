@@ -14,8 +14,7 @@ from strew.api.server.events import EventFeed, Subscriber
 from strew.api.server.loop_turns import LongWorkQueue, encoding, send_json
 from strew.telemetry.steps import ROWS, Steps, at_once
 from tests.discovery.announce.makers import peer_id
-from tests.tracker.served import KEY, served
-from tests.tracker.test_service import APP, published
+from tests.tracker.served import APP, KEY, published, served
 
 
 async def test_others_have_the_loop_between_two_steps(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,18 +13,19 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-import strew
 from strew.client.copy.bundle.elf import portable
 from strew.client.copy.bundle.making import LEFT_OUT
 from strew.client.copy.bundle.parts import CODE, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
+from tests.client.copy.bare_hosts import NO_STREW, SOURCE, WEIGHTS, hiding
+from tests.client.copy.bare_hosts import networks as networks
+from tests.client.copy.bare_hosts import sender as sender
 from tests.client.copy.networks import (
     BY_NODES,
     ONLY_SSH,
@@ -32,7 +33,6 @@ from tests.client.copy.networks import (
     Machine,
     Networks,
     check_clean,
-    open_networks,
 )
 from tests.client.copy.slurm_cluster import SUITES, cluster_of
 from tests.support.processes import PATIENCE_S, Done, until
@@ -40,38 +40,9 @@ from tests.support.programs import program
 from tests.support.users import OTHER, OWNER, ROOT_ONLY
 from tests.upgrade.released import released
 
-WEIGHTS = random.Random(1).randbytes(1 << 20)
-SOURCE = Path(strew.__file__).parent
-
-
-def hiding(*paths: str | Path) -> str:
-    """A command that covers these files and folders."""
-    return "; ".join(
-        f"mount {'-t tmpfs none' if os.path.isdir(path) else '--bind /dev/null'} {path}"
-        for path in dict.fromkeys(map(os.path.realpath, paths))
-        if os.path.exists(path)
-    )
-
-
-NO_STREW = hiding(
-    Path(sysconfig.get_path("scripts"), "strew"), SOURCE, sysconfig.get_path("purelib")
-)
 NO_PYTHON = hiding(sys.executable, "/usr/bin/python3", sysconfig.get_path("stdlib"))
 ASYNCIO = Path(os.path.realpath(sysconfig.get_path("stdlib")), "asyncio/__init__.py")
 """A Python without this module still seems to fit."""
-
-
-@pytest.fixture
-def networks() -> Iterator[Networks]:
-    with open_networks() as opened:
-        yield opened
-
-
-@pytest.fixture
-def sender(networks: Networks) -> Machine:
-    machine = networks.machine("sender", network=2)
-    (machine.folder / "weights").write_bytes(WEIGHTS)
-    return machine
 
 
 def cp(sender: Machine, hosts: str, *more: str) -> Done:

@@ -20,7 +20,7 @@ from strew.store.ingest import ingest, scanning, snapshots
 from strew.store.ingest.in_use import SourceInUse
 from tests.cli.commands.test_cp import WEIGHTS
 from tests.cli.commands.test_cp import hosts as hosts
-from tests.store.ingest.test_in_use import append
+from tests.store.makers import append
 from tests.store.merges import edit_unnoticed, write
 from tests.support import sources
 from tests.support.processes import call

@@ -17,7 +17,7 @@ from strew.errors import DiskError, UsageError
 from strew.store.merge.rules import MERGING
 from strew.store.system.identity import Identity
 from tests.cli.commands.test_cp import hosts as hosts
-from tests.client.get.test_get import manifest_of
+from tests.store.makers import manifest_of
 from tests.support.processes import call
 
 

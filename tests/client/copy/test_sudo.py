@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.client.copy.bare_hosts import NO_STREW, WEIGHTS
+from tests.client.copy.bare_hosts import networks as networks
+from tests.client.copy.bare_hosts import sender as sender
 from tests.client.copy.networks import STREW, Machine, Networks, check_clean
-from tests.client.copy.test_bundle import NO_STREW, WEIGHTS
-from tests.client.copy.test_bundle import networks as networks
-from tests.client.copy.test_bundle import sender as sender
 from tests.support.programs import program
 from tests.support.users import OTHER
 

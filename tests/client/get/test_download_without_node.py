@@ -9,8 +9,9 @@ import pytest
 
 from strew.errors import InUseError, NoRoomError
 from strew.store.merge.store import MergingStore
-from tests.support.machines import Fleet, Machine
-from tests.support.processes import call, environment
+from tests.client.get.outsiders import outsider_of
+from tests.support.machines import Fleet
+from tests.support.processes import call
 from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
@@ -43,14 +44,6 @@ CALLS = (
     "strew.get('model:3', 'got')",
 )
 """Each updates what the one before it has downloaded."""
-
-
-def outsider_of(fleet: Fleet, serve: Machine) -> tuple[Path, dict[str, str]]:
-    """Make the home and the environment of a user who has only a read token."""
-    (home := fleet.folder / "outsider").mkdir()
-    new = ("token", "new", "--role", "read", "--scope", "model:*", "--data", str(serve.data))
-    token = fleet.call(*new, "--at", serve.at).final["token"]
-    return home, environment(home, STREW_TOKEN=token, STREW_AT=serve.at, STREW_SITE_RATE="1GB")
 
 
 def test_a_download_with_a_read_token_has_no_node_and_no_port(tmp_path: Path) -> None:

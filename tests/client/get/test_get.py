@@ -14,7 +14,7 @@ from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError
 from strew.fleet_key import FleetKey
 from strew.settings.config import load
-from strew.store.disk import DiskStore
+from tests.store.makers import manifest_of
 
 
 @pytest.fixture
@@ -38,14 +38,6 @@ def single(tmp_path: Path) -> Manifest:
     """A file `app.bin`."""
     (tmp_path / "app.bin").write_bytes(b"content")
     return manifest_of(tmp_path, "app.bin")
-
-
-def manifest_of(folder: Path, name: str) -> Manifest:
-    store = DiskStore(folder / "store")
-    try:
-        return store.ingest(folder / name)
-    finally:
-        store.close()
 
 
 def target(output: str | None, manifest: Manifest, *, replace: bool = False) -> Path | None:

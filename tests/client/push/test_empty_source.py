@@ -2,35 +2,19 @@
 
 import os
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
 import strew
-from tests.cli.followed import fleet_with_node
+from tests.client.push.sources import fleet as fleet
+from tests.client.push.sources import push
 from tests.support.machines import Fleet
-from tests.support.processes import Done
 from tests.support.virtual_hosts import with_key
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.guard("lost data")]
-
-
-@pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    with fleet_with_node(tmp_path_factory.mktemp("empty")) as fleet:
-        for folder in ("bare", "folders/a/b", "files", "logs/kept", "links"):
-            (fleet.folder / folder).mkdir(parents=True)
-        for file, text in {"good": "good", "void": "", "files/a": "", "logs/a.log": "text"}.items():
-            (fleet.folder / file).write_text(text)
-        (fleet.folder / "links/latest").symlink_to("v2")
-        yield fleet
-
-
-def push(fleet: Fleet, *words: str) -> Done:
-    return fleet.call("push", *words)
 
 
 @pytest.mark.parametrize(

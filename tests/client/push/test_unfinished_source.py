@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.push.test_empty_source import fleet as fleet
-from tests.client.push.test_empty_source import push
+from tests.client.push.sources import fleet as fleet
+from tests.client.push.sources import push
 from tests.store.merges import write
 from tests.support.processes import Done
 

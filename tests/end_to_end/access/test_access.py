@@ -10,8 +10,7 @@ import pytest
 
 from strew.agent.trust import eviction
 from strew.security.certificates.holders import CertificateHolders, Holder
-from tests.end_to_end.access.test_locked_fleet import joined, locked
-from tests.end_to_end.access.test_locking import get
+from tests.end_to_end.access.locking import get, joined, locked
 from tests.support.virtual_hosts import FIRST, Host, with_key
 from tests.virtual.world import World
 

@@ -3,67 +3,18 @@ point, in the virtual world."""
 
 import shlex
 import shutil
-import socket
 import time
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from strew.agent.fleet.known_tokens import READERS_FILE, Saved
-from strew.discovery.dht import krpc
 from strew.fleet_key import FleetKey
-from strew.net.encryption.datagram_cipher import DatagramCipher
-from strew.net.ports.datagram import Label
 from strew.security.certificates.holding import HeldCertificate
-from strew.security.certificates.identity import Certified
-from tests.support.virtual_hosts import Host
-from tests.virtual.machines import Site
+from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, hears, push, shared_key
+from tests.end_to_end.access.enrolling import computers as computers
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-TRACKER = "10.1.0.1:7300"
-DAY_S = 86_400.0
-
-
-class Computer(Host):
-    """Its services listen on the default ports, and are not waited for, since many cannot join."""
-
-    def __init__(self, world: World, name: str, number: int) -> None:
-        super().__init__(world, name, f"10.1.0.{number}", Site("one"), STREW_AT="")
-
-    def serve(self, *more: str, **env: str) -> None:
-        words = ("serve", "--listen=0.0.0.0:7300", f"--data={self.data}", *more)
-        self.service = self.spawn(*words, **env)
-        time.sleep(1)
-
-    def node_words(self, *more: str) -> tuple[str, ...]:
-        where = (f"--data={self.data}", f"--into={self.into}", "--listen=0.0.0.0:7301")
-        return ("node", f"--join={TRACKER}", "--follow=*", *where, *more)
-
-    def node(self, *more: str, **env: str) -> None:
-        self.service = self.spawn(*self.node_words(*more), **env)
-        time.sleep(4)
-        assert self.service.is_alive, self.lines
-
-    def admin(self, *words: str, code: int = 0) -> str:
-        return self.printed(*words, f"--data={self.data}", code=code)
-
-    @property
-    def key(self) -> str:
-        return (self.data / "fleet.key").read_text().strip()
-
-    @property
-    def certified(self) -> Certified:
-        holding = HeldCertificate(self.data)
-        assert holding.certified is not None and holding.is_valid(), "\n".join(self.lines)
-        return holding.certified
-
-
-@pytest.fixture
-def computers(virtual: World) -> list[Computer]:
-    return [Computer(virtual, f"m{number}", number) for number in range(1, 6)]
 
 
 def files_of(folder: Path) -> dict[str, bytes]:
@@ -189,32 +140,6 @@ def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
 
 
 # --- locked fleets --------------------------------------------------------------------------------
-
-
-def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
-    """Publish a version, which must reach these machines."""
-    (sender.home / "app").write_text(f"version {tag}")
-    sender.printed("push", "app", f"app:{tag}", "--wait", f"--at={TRACKER}", **env)
-    for receiver in receivers:
-        assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
-
-
-def shared_key(node: Computer) -> FleetKey:
-    saved = msgspec.json.decode((node.data / READERS_FILE).read_bytes(), type=Saved)
-    assert saved.shared is not None
-    return FleetKey(saved.shared.secret)
-
-
-def hears(key: FleetKey, node: Computer, port: int = 7301) -> bool:
-    """Whether a node answers a datagram with this key."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
-        udp.settimeout(0.5)
-        ping = krpc.encode(krpc.Ping(b"aa", sender=krpc.NodeId(1), read_only=True))
-        udp.sendto(DatagramCipher(key).encrypt(Label.DHT, ping), (node.machine.host, port))
-        try:
-            return bool(udp.recv(2000))
-        except TimeoutError:
-            return False
 
 
 def locked(computers: list[Computer]) -> str:

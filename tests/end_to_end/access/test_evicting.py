@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from strew.security.vault import ADMIN_FILE
-from tests.end_to_end.access.test_strict import Strict, refused
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, environment, run, until
+from tests.support.strict import Strict, refused
 from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow

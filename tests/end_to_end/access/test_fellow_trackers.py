@@ -9,38 +9,23 @@ import pytest
 from strew.security.access.joining import COPY_HELD_S
 from strew.security.certificates import copying
 from strew.security.key_files import new_signing_key, publisher_key
-from tests.end_to_end.access.test_enrolling import (
+from tests.end_to_end.access.enrolling import (
     DAY_S,
     TRACKER,
     Computer,
     computers,
     hears,
+    lock,
+    readiness,
     shared_key,
+    skip,
 )
-from tests.end_to_end.access.test_identity import lock, readiness, skip
+from tests.end_to_end.access.two_trackers import BOTH, SECOND, join, push
 from tests.virtual.disks import used_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["computers"]
-
-SECOND = "10.1.0.2:7300"
-BOTH = f"{TRACKER},{SECOND}"
-
-
-def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
-    """Publish a version at the tracker that answers, which must reach these machines."""
-    (sender.home / "app").write_text(f"version {tag}")
-    sender.printed("push", "app", f"app:{tag}", "--wait", f"--at={BOTH}", **env)
-    time.sleep(3)
-    for receiver in receivers:
-        assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
-
-
-def join(second: Computer, first: Computer) -> None:
-    second.serve(f"--join={TRACKER}", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
-    time.sleep(4)
-    assert second.service is not None and second.service.is_alive, second.lines
 
 
 def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from strew.agent.fleet.saved_names import NAMES_FILE
-from tests.end_to_end.access.test_strict import Strict
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.strict import Strict
 from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

@@ -3,42 +3,25 @@ from strew's entry point, in the virtual world."""
 
 import shutil
 import time
-import urllib.error
-import urllib.request
 
 import pytest
 
 from strew.security.certificates.holding import HeldCertificate
-from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, computers, push
+from tests.end_to_end.access.enrolling import (
+    DAY_S,
+    TRACKER,
+    Computer,
+    computers,
+    lock,
+    push,
+    readiness,
+    skip,
+)
 from tests.virtual.disks import used_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 __all__ = ["computers"]
-
-
-def lock(tracker: Computer, *nodes: Computer) -> None:
-    """Start and lock a fleet, whose nodes join by token."""
-    tracker.serve()
-    token = tracker.token("join", "--uses=9")
-    for node in nodes:
-        node.node(STREW_JOIN_TOKEN=token)
-    tracker.admin("lock")
-    time.sleep(2)
-
-
-def skip(seconds: float, computers: list[Computer]) -> None:
-    for machine in computers[0].world.network.machines.values():
-        machine.skip(seconds)
-
-
-def readiness(computer: Computer, port: int = 7301) -> int:
-    try:
-        with urllib.request.urlopen(f"http://{computer.machine.host}:{port}/readyz") as answer:
-            return answer.status
-    except urllib.error.HTTPError as error:
-        error.close()
-        return error.code
 
 
 def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]) -> None:

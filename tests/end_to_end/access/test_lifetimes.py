@@ -10,7 +10,7 @@ import pytest
 from strew.api.formats.lifetimes import DAY_S
 from strew.security.certificates.own import files_in
 from strew.security.key_files import publisher_key
-from tests.end_to_end.access.test_locking import get
+from tests.end_to_end.access.locking import get
 from tests.fleets.checkers.views_asking import Metrics
 from tests.support.processes import until
 from tests.support.virtual_hosts import FIRST, Host, with_key

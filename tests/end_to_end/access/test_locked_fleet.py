@@ -20,24 +20,12 @@ from strew.security.certificates.authority import Authority
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
 from strew.security.vault import Vault
-from tests.end_to_end.access.test_locking import get
+from tests.end_to_end.access.locking import get, joined, locked
 from tests.support.processes import until
 from tests.support.virtual_hosts import FIRST, KEY, Host, started, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
-
-
-def locked(world: World) -> Host:
-    tracker = with_key(world, "tracker").start("serve")
-    tracker.result("lock")
-    return tracker
-
-
-def joined(tracker: Host, name: str, *flags: str) -> Host:
-    host = Host(tracker.world, name, STREW_JOIN_TOKEN=tracker.token("join")).join(*flags)
-    until(lambda: host.state == "locked", "the node to hear of the lock", 10)
-    return host
 
 
 def failed_checks(host: Host) -> str:

@@ -5,10 +5,7 @@ from __future__ import annotations
 
 import http.client
 import json
-import ssl
 import time
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -23,25 +20,13 @@ from strew.protocol.records import Lock
 from strew.security.fleet_state import STATE_FILE
 from strew.security.key_files import publisher_key
 from strew.security.trust.keys import SigningKey
+from tests.end_to_end.access.locking import get
 from tests.support.processes import until
 from tests.support.virtual_hosts import CONTENT, FIRST, KEY, Host, started, with_key
 from tests.virtual.network import Endpoint
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
-
-
-def get(path: str, token: str = "", authority: str = "", at: str = FIRST) -> tuple[int, str]:
-    """As curl does it: with an `authority` over TLS."""
-    context = ssl.create_default_context(cadata=authority) if authority else None
-    url = f"{'https' if authority else 'http'}://{at}{path}"
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-    try:
-        with urllib.request.urlopen(request, timeout=10, context=context) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
 
 
 @pytest.fixture

@@ -13,15 +13,8 @@ from strew.errors import DiskError
 from strew.security.access.tokens import pin_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
-from tests.end_to_end.access.test_enrolling import (
-    TRACKER,
-    Computer,
-    computers,
-    hears,
-    shared_key,
-)
-from tests.end_to_end.access.test_fellow_trackers import join, push
-from tests.end_to_end.access.test_identity import lock
+from tests.end_to_end.access.enrolling import TRACKER, Computer, computers, hears, lock, shared_key
+from tests.end_to_end.access.two_trackers import join, push
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 

@@ -18,8 +18,8 @@ from strew.protocol.records import Revocation, Spent
 from strew.security.access.tokens import id_of
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
-from tests.end_to_end.access.test_enrolling import TRACKER, Computer
-from tests.end_to_end.access.test_enrolling import computers as computers
+from tests.end_to_end.access.enrolling import TRACKER, Computer, states
+from tests.end_to_end.access.enrolling import computers as computers
 
 pytestmark = pytest.mark.virtual
 
@@ -37,11 +37,6 @@ def restore(tracker: Computer, after_s: float = 0.0) -> None:
     shutil.rmtree(tracker.data)
     shutil.copytree(tracker.data.with_name("backup"), tracker.data)
     tracker.service = tracker.spawn("serve", "--listen=0.0.0.0:7300", f"--data={tracker.data}")
-
-
-def states(tracker: Computer) -> dict[str, tuple[str, int]]:
-    listed = tracker.result("token", "ls")["tokens"]
-    return {token["name"]: (token["state"], token["joined"]) for token in listed if token["name"]}
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from strew.cli import main
 from strew.cli.call import root_app
 from strew.security.access.tokens import id_of
 from strew.security.vault import TOKENS_FILE
-from tests.end_to_end.access.test_locking import get
+from tests.end_to_end.access.locking import get
 from tests.mirrors.web_server import Source
 from tests.support.processes import Done, until
 from tests.support.virtual_hosts import CONTENT, FIRST, Host

@@ -12,9 +12,9 @@ import pytest
 from strew.security import fleet_state, trust_file, vault
 from strew.security.fleet_state import LOCKED_VERSION, STATE_FILE, TOKENS_FILE
 from strew.security.vault import ADMIN_FILE
-from tests.end_to_end.access.test_strict import shown
 from tests.security.certificates.issued import Issuer
 from tests.support.processes import until
+from tests.support.strict import shown
 from tests.support.virtual_hosts import Host, started, with_key
 from tests.virtual.world import World
 

@@ -12,10 +12,16 @@ from strew.api.client.enrolling import enrol, without_certificate
 from strew.content.reference import parse_address
 from strew.errors import StrewError
 from strew.security.certificates.authority import new_key, request_of
-from tests.end_to_end.access.test_enrolling import DAY_S, TRACKER, Computer, computers
-from tests.end_to_end.access.test_fellow_trackers import SECOND, join
-from tests.end_to_end.access.test_identity import lock, skip
-from tests.end_to_end.access.test_restoring import states
+from tests.end_to_end.access.enrolling import (
+    DAY_S,
+    TRACKER,
+    Computer,
+    computers,
+    lock,
+    skip,
+    states,
+)
+from tests.end_to_end.access.two_trackers import SECOND, join
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 

@@ -1,35 +1,16 @@
 """The history of a NAME in a fleet: where rollbacks lead, and who may save it."""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.agent.install.test_install_paths import rot
+from tests.end_to_end.releases.rollouts import GOOD, changes, history, push, roll_back
 from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for, write
 from tests.support.machines import Fleet
 from tests.support.processes import call, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-GOOD = ("--run", "grep good $STREW_PATH")
-
-
-def push(fleet: Fleet, tag: str, text: str, *flags: str) -> int:
-    path = write(fleet.folder / "input", text)
-    return wait_for(fleet, "push", str(path), f"app:{tag}", "--wait", *flags)[0]
-
-
-def history(fleet: Fleet) -> list[tuple[str, str]]:
-    code, result = wait_for(fleet, "show", "app", "--history")
-    assert code == 0, result
-    return [(entry["reference"], entry["result"]) for entry in result["activations"]]
-
-
-def roll_back(fleet: Fleet, *flags: str) -> Any:
-    code, result = wait_for(fleet, "rollback", "app", *flags)
-    assert code == 0, result
-    return result["reference"]
 
 
 @pytest.mark.guard("false success")
@@ -87,14 +68,6 @@ def test_a_failure_counts_although_its_machine_was_away_at_the_next_push(
         machine.start()
         until(lambda: history(fleet)[0] == ("app:3", "succeeded"), "the hook to succeed")
         assert roll_back(fleet) == "app:1"
-
-
-def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
-    """Action, version and author of each change, the oldest first."""
-    return [
-        (change["action"], change["reference"], change["token"] or change["source"] or "key")
-        for change in reversed(fleet.result("show", "app", "--history")["changes"])
-    ]
 
 
 @pytest.mark.guard("The history names the author")

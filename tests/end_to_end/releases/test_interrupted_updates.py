@@ -12,7 +12,7 @@ import pytest
 from strew import clocks
 from strew.agent.install.following import Follower
 from strew.agent.install.hooks import Hooks
-from tests.end_to_end.releases.test_history import push, roll_back
+from tests.end_to_end.releases.rollouts import push, roll_back
 from tests.end_to_end.releases.test_releases import lines, wait_for, write
 from tests.support.machines import Fleet
 from tests.support.processes import until

@@ -10,7 +10,7 @@ import pytest
 import strew
 from strew.content.manifest import Manifest
 from strew.store.chunks.copy import ReadableCopy
-from tests.end_to_end.releases.test_tags import ends, node, push, runs
+from tests.end_to_end.releases.tags import ends, node, push, runs
 from tests.support.machines import Fleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual, pytest.mark.guard("false success")]

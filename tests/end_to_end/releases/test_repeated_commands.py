@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.releases.test_history import changes, history, push, roll_back
+from tests.end_to_end.releases.rollouts import changes, history, push, roll_back
 from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, until

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.machines import Fleet, Machine
-from tests.support.processes import Done, until
+from tests.end_to_end.releases.tags import ends, node, push, runs
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -19,31 +20,6 @@ LONG = 128 * "x"
 def fleet(tmp_path: Path) -> Iterator[Fleet]:
     with Fleet(tmp_path) as fleet:
         yield fleet
-
-
-def node(fleet: Fleet, name: str, layout: str = "releases", *flags: str, **options) -> Machine:
-    log = fleet.folder / f"{name}.runs"
-    hook = f"echo $STREW_TAG=$(cat $STREW_PATH) >> {log}; ! grep bad $STREW_PATH"
-    machine = fleet.node(name, "--layout", layout, "--run", hook, *flags, **options)
-    fleet.knows(name)
-    return machine
-
-
-def runs(fleet: Fleet, name: str) -> list[str]:
-    return (fleet.folder / f"{name}.runs").read_text().split()
-
-
-def ends(fleet: Fleet, line: str, code: int = 0) -> Done:
-    done = fleet.run(*line.split())
-    assert done.code == code, done.err
-    return done
-
-
-def push(fleet: Fleet, builds: str, flags: str = "", code: int = 0) -> None:
-    """Push each TAG=CONTENT."""
-    for tag, _, content in (build.partition("=") for build in builds.split()):
-        (fleet.folder / "app.bin").write_text(content)
-        ends(fleet, f"push app.bin app:{tag} --wait {flags}", code)
 
 
 def activated(fleet: Fleet) -> list[str]:

@@ -13,7 +13,7 @@ import pytest
 
 from strew.api.client.connection import Connection
 from strew.client.machine.key_lookup import KEY_FILE
-from tests.end_to_end.trackers.test_several_trackers import WITHIN_S, start
+from tests.end_to_end.trackers.pairs import WITHIN_S, start
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import make_file, same_bytes

@@ -17,6 +17,7 @@ from strew.security.certificates.holders import Holder
 from strew.security.certificates.holding import HeldCertificate
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import SharedHolders
+from tests.end_to_end.trackers.pairs import KINDS, WITHIN_S, start
 from tests.support.machines import Fleet, Machine
 from tests.support.postgres import PASSWORD, server
 from tests.support.processes import until
@@ -25,20 +26,8 @@ from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
-WITHIN_S = 90.0
 MOVES_WITHIN_S = 10.0
 """The promise: a node whose tracker died has another one so soon."""
-
-KINDS = (pytest.param("database", marks=pytest.mark.real), "gossip")
-
-
-def start(fleet: Fleet, kind: str, request: pytest.FixtureRequest) -> tuple[Machine, Machine]:
-    """Two trackers that know each other."""
-    if kind == "gossip":
-        one = fleet.tracker("one")
-        return one, fleet.tracker("two", "--join", one.at)
-    fleet.env["STREW_STATE"] = request.getfixturevalue("database_url")
-    return fleet.tracker("one"), fleet.tracker("two")
 
 
 @pytest.mark.guard("lost data")

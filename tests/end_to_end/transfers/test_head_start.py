@@ -7,7 +7,7 @@ import pytest
 
 from strew.store import disk
 from strew.store.system.reserve import RESERVE_BYTES
-from tests.end_to_end.access.test_enrolling import TRACKER, Computer
+from tests.end_to_end.access.enrolling import TRACKER, Computer
 from tests.virtual.disks import used_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]

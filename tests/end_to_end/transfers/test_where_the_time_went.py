@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.end_to_end.transfers.reports import report_at
 from tests.support.machines import Api, Fleet
 from tests.support.processes import until
 from tests.support.trees import make_file
@@ -20,21 +21,6 @@ RATE_BYTES_PER_S = 1 << 20
 NAMES = ("one", "two", "three")
 
 OFF_MAX = 0.03
-
-
-def report_at(api: Api, artifact: str) -> dict[str, Any]:
-    """A report, once there is one that is no longer under way."""
-
-    def look() -> dict[str, Any] | None:
-        try:
-            found: dict[str, Any] = api.json(f"swarms/{artifact}/report")
-        except OSError:
-            return None
-        return found if found["partial"] != "it is still under way" else None
-
-    found = until(look, "a report of the transfer")
-    assert isinstance(found, dict)
-    return found
 
 
 def adds_up(report: dict[str, Any]) -> bool:

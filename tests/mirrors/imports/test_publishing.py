@@ -19,10 +19,11 @@ import strew
 from strew.errors import InputChangedError
 from strew.mirrors.sources.reading.source import FIRST_RANGE_BYTES
 from tests.agent.gossiping_fleet import matching
-from tests.mirrors.test_hub import COMMIT, FILES, LARGE, publish
+from tests.mirrors.hub import COMMIT, FILES, LARGE, publish
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, call, until
+from tests.support.trees import content_of
 
 
 class Origin:
@@ -60,14 +61,6 @@ def own_origin(tmp_path: Path) -> Iterator[Origin]:
     (folder := tmp_path / "fleet").mkdir()
     with Fleet(folder, empty=True) as fleet, Source({}) as hub:
         yield Origin(fleet, hub)
-
-
-def content_of(folder: Path) -> dict[str, bytes]:
-    return {
-        path.relative_to(folder).as_posix(): path.read_bytes()
-        for path in folder.rglob("*")
-        if path.is_file()
-    }
 
 
 @pytest.mark.slow

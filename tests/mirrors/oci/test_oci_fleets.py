@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from strew.security.certificates.pem import TlsFiles
-from tests.end_to_end.access.test_strict import Strict
 from tests.mirrors.pulls import App
 from tests.mirrors.registry import Front, Registry, image, layer
 from tests.mirrors.runtime_clients import Containerd, Skopeo
 from tests.support.machines import Machine
+from tests.support.strict import Strict
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -19,12 +19,12 @@ from strew.content.reference import parse_name
 from strew.errors import DeniedError
 from strew.library.options import settings_of
 from tests.agent.gossiping_fleet import matching
-from tests.end_to_end.access.test_strict import Strict
 from tests.mirrors.pulls import request
 from tests.mirrors.registry import NODE, Front, Registry, docker_config, image, index, layer
 from tests.mirrors.runtime_clients import Skopeo
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.strict import Strict
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.mirrors.pulls import request
-from tests.mirrors.sources.test_caching import run_client
-from tests.mirrors.test_url import WITHIN_S, content, saved_by
+from tests.mirrors.urls import WITHIN_S, content, run_client, saved_by
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
 

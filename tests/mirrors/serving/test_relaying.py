@@ -16,7 +16,7 @@ from strew.store.chunks.placement import Placement
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import KEY, settings_in
 from tests.agent.roles import running_node
-from tests.mirrors.test_hub import COMMIT, LARGE, REPOSITORY, serving_hub
+from tests.mirrors.hub import COMMIT, LARGE, REPOSITORY, serving_hub
 
 STORED = f"/storage/{COMMIT}/model.safetensors"
 FULL = {"keep_free": 1 << 60}

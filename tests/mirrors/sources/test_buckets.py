@@ -20,11 +20,11 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.docs.pages import PAGES
-from tests.mirrors.imports.test_publishing import content_of
 from tests.support.machines import Fleet
 from tests.support.ports import own_port
 from tests.support.processes import call, environment, until
 from tests.support.programs import azurite, program
+from tests.support.trees import content_of
 
 KEYS = {"access_key_id": "made", "secret_access_key": "up-for-this"}
 FILES = {

@@ -7,9 +7,6 @@ import gzip
 import hashlib
 import io
 import json
-import os
-import shutil
-import subprocess
 import sys
 import time
 import zipfile
@@ -33,12 +30,19 @@ from strew.mirrors.sources.http import passing
 from strew.mirrors.sources.http.caching import fresh_for_s, with_max_age
 from tests.mirrors.coordination.test_leases import COMPLETE, FINAL, KEY, Table
 from tests.mirrors.pulls import Answer, request
-from tests.mirrors.test_url import CUT, MIRROR, WITHIN_S, content, read_by_all, saved_by, through
-from tests.mirrors.test_url import own_nodes as own_nodes
+from tests.mirrors.urls import (
+    CUT,
+    MIRROR,
+    content,
+    read_by_all,
+    run_client,
+    saved_by,
+    through,
+)
+from tests.mirrors.urls import own_nodes as own_nodes
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
-from tests.support.programs import program
 
 FILE = content(1, 400_000)
 HTML = {"Content-Type": "text/html"}
@@ -448,17 +452,6 @@ def fill_index(index: Source, storage: Source) -> list[str]:
             index.more[path] = headers | more.get(kind, {})
             names.append(name)
     return names
-
-
-def run_client(name: str, home: Path, *words: str, **env: str) -> str:
-    """The output of a program of this environment, which gets none of this machine's settings."""
-    path = shutil.which(name, path=Path(sys.executable).parent) or program(name)
-    env |= {"HOME": str(home), "PIP_CONFIG_FILE": os.devnull, "UV_NO_CONFIG": "1"}
-    done = subprocess.run(
-        [path, *words], env=env, cwd=home, capture_output=True, text=True, timeout=WITHIN_S
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 @pytest.mark.slow

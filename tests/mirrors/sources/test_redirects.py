@@ -21,7 +21,7 @@ from strew.mirrors.sources.http.web import Location
 from strew.mirrors.sources.reading.description import Description
 from strew.mirrors.sources.reading.source import OneRequest
 from tests.mirrors.pulls import request
-from tests.mirrors.sources.test_source import LONG_AGO, joined
+from tests.mirrors.sources.versions import LONG_AGO, joined
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet
 

@@ -15,8 +15,8 @@ from strew.mirrors.sources.hub.repositories import HubCaller, HubRepository, Rep
 from strew.mirrors.sources.reading import retries
 from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.settings.config import load
-from tests.mirrors.sources.test_source import joined
-from tests.mirrors.test_hub import COMMIT, FILES, LARGE, NEXT_COMMIT, REPOSITORY, publish
+from tests.mirrors.hub import COMMIT, FILES, LARGE, NEXT_COMMIT, REPOSITORY, publish
+from tests.mirrors.sources.versions import joined
 from tests.mirrors.web_server import Source
 
 MODEL = HubRepository("models", REPOSITORY)

@@ -34,12 +34,12 @@ from strew.mirrors.sources.reading.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sa
 from strew.mirrors.sources.reading.request_scheduler import RequestScheduler
 from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
-from tests.mirrors.imports.test_publishing import content_of
-from tests.mirrors.test_hub import publish
-from tests.mirrors.test_url import content, through
+from tests.mirrors.hub import publish
+from tests.mirrors.urls import content, through
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.trees import content_of
 
 SIZE_BYTES = 8_000_000
 CUT_BYTES = SIZE_BYTES * 88 // 100

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import random
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from email.utils import formatdate
@@ -21,17 +20,22 @@ from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.http.urls import file_name
 from strew.mirrors.sources.http.web import Location
 from strew.mirrors.sources.reading.description import Description, Expected
-from strew.mirrors.sources.reading.prefetch import Pieces
 from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.reading.retries import BRIEF, SourceRefused
 from strew.mirrors.sources.reading.source import NoRanges
 from strew.mirrors.sources.reading.verifier import Verifier
 from strew.store.ingest.scanning import scan
+from tests.mirrors.sources.versions import (
+    CUT,
+    LATER,
+    LONG_AGO,
+    NEW,
+    OLD,
+    RANGE_BYTES,
+    SIZE_BYTES,
+    joined,
+)
 from tests.mirrors.web_server import Source as Server
-
-SIZE_BYTES, RANGE_BYTES, CUT = 1_000_000, 100_000, 450_000
-OLD, NEW = (random.Random(seed).randbytes(SIZE_BYTES) for seed in (1, 2))
-LONG_AGO, LATER = "Wed, 01 Jan 2020 00:00:00 GMT", "Thu, 02 Jan 2020 00:00:00 GMT"
 
 both_ways = pytest.mark.parametrize("range_bytes", [0, RANGE_BYTES], ids=["one-get", "ranges"])
 
@@ -53,10 +57,6 @@ async def file(server: Server, counted: list[int]) -> AsyncIterator[Location]:
     upstream = Upstream(Allowed(["127.0.0.1"]), on_bytes=counted.append)
     yield Location(upstream, url_from(server.url("/file")))
     await upstream.close()
-
-
-async def joined(pieces: Pieces) -> bytes:
-    return b"".join([piece async for piece in pieces])
 
 
 @both_ways

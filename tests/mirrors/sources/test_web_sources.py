@@ -26,8 +26,8 @@ from strew.mirrors.sources.http.urls import Urls
 from strew.mirrors.sources.reading.remote import Remote
 from strew.mirrors.sources.reading.retries import SourceRefused
 from tests.mirrors.pulls import request
-from tests.mirrors.sources.test_source import LATER, LONG_AGO, NEW, OLD, joined
-from tests.mirrors.test_url import saved_by
+from tests.mirrors.sources.versions import LATER, LONG_AGO, NEW, OLD, joined
+from tests.mirrors.urls import saved_by
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet
 from tests.support.programs import program

@@ -13,7 +13,7 @@ from strew.errors import ConfigurationError, StrewError, UnavailableError
 from strew.net.sockets import listening
 from strew.net.sockets.listening import datagram_socket, stream_sockets
 from tests.net.ends import until
-from tests.net.ports.test_datagram import Endpoint, Note
+from tests.net.ports.endpoints import Endpoint, Note
 
 LOOPBACK = "127.0.0.1"
 ELSEWHERE = "192.0.2.1"

@@ -25,11 +25,11 @@ from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.certificates.credentials import load
 from strew.security.vault import ADMIN_FILE
-from tests.end_to_end.access.test_strict import Strict, shown
-from tests.end_to_end.trackers.test_several_trackers import KINDS, start
+from tests.end_to_end.trackers.pairs import KINDS, start
 from tests.security.certificates.issued import utc
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
+from tests.support.strict import Strict, shown
 from tests.support.trees import make_file
 
 pytestmark = pytest.mark.virtual

@@ -24,6 +24,7 @@ from strew.store.ingest.scanning import (
     ScannedInput,
     scan,
 )
+from tests.store.makers import append
 from tests.store.merges import write
 from tests.support.users import OTHER, ROOT_ONLY, as_user, entered_by_all
 
@@ -54,11 +55,6 @@ def sent(source):
         for index, entry in enumerate(manifest.entries)
         if entry.kind == "file"
     }
-
-
-def append(path):
-    with path.open("ab") as file:
-        file.write(b"line\n")
 
 
 @pytest.mark.parametrize("path", ["", "run/log"])

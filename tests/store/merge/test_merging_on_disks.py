@@ -11,8 +11,8 @@ import pytest
 
 from strew.content.selection import Selection
 from strew.errors import DiskError, NoRoomError, UsageError
+from tests.store.makers import refuse
 from tests.store.merges import merge, picture, texts, write
-from tests.store.test_other_disks import refuse
 from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all
 
 pytestmark = [pytest.mark.system, ROOT_ONLY]

@@ -14,8 +14,8 @@ from strew.store.chunks import patches
 from strew.store.disk import DiskStore
 from strew.store.system.footprints import first_that_free
 from strew.store.target import parts
+from tests.store.kills import check_recovery, fatal_call_at
 from tests.store.makers import KIB, MIB, copy_chunks, fetch, overwrite, portrait, write_file
-from tests.store.test_kill import check_recovery, fatal_call_at
 from tests.support.memory_store import MemoryStore
 
 pytestmark = pytest.mark.usefixtures("no_flushes")

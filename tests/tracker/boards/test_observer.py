@@ -33,9 +33,8 @@ from strew.telemetry.view import BoardChange, BoardView
 from strew.tracker.boards import new_boards
 from strew.tracker.boards import observer as observers
 from strew.tracker.boards.telemetry_interval import NEXT_MIN_S, TELEMETRY_COST_S, TELEMETRY_SHARE
-from tests.discovery.announce.makers import peer_id
+from tests.discovery.announce.makers import announce, peer_id
 from tests.tracker.served import Served, manifest, served
-from tests.tracker.test_service import announce
 
 PATIENCE_S = 90.0
 

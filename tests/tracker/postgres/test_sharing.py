@@ -23,7 +23,7 @@ from strew.tracker.recordings.recording_files import FOLDER, RecordingFiles
 from strew.tracker.state import clock
 from tests.discovery.announce.makers import announce, peer_id
 from tests.support.postgres import Server, server
-from tests.tracker.recordings.test_recording_files import recording_at
+from tests.tracker.recordings.makers import recording_at
 from tests.tracker.shared import (
     APP,
     WITHIN_S,
@@ -33,7 +33,7 @@ from tests.tracker.shared import (
     until,
     whole,
 )
-from tests.tracker.test_fleet_sites import in_site
+from tests.tracker.sites import in_site
 
 from strew.tracker.postgres.database import Database  # isort: skip
 from strew.tracker.postgres import shared_files  # isort: skip

@@ -14,7 +14,7 @@ from strew.tracker.recordings.history import TransferHistory
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.recordings.recordings import Recordings
 from strew.tracker.state.state import MemoryState
-from tests.agent.artifacts.test_versions import published
+from tests.support.publications import published
 from tests.telemetry.boards import PUBLISHED_S, board, machine
 from tests.telemetry.fleets import recorded_fleet
 

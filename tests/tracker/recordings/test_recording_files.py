@@ -4,21 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from strew.errors import DiskError, NotFoundError
-from strew.telemetry.recording import Recording
 from strew.tracker.recordings import recording_files
 from strew.tracker.recordings.recording_files import FOLDER, INDEX_FILE, RecordingFiles
-from tests.telemetry.fleets import PUBLISHED, recorded_fleet
-
-RECORDING = recorded_fleet().snapshot().recording()
-
-
-def recording_at(number: int) -> Recording:
-    """A recording of a publication so many seconds later."""
-    return msgspec.structs.replace(RECORDING, published_unix_s=PUBLISHED + number)
+from tests.tracker.recordings.makers import RECORDING, recording_at
 
 
 def names(folder: Path) -> set[str]:

@@ -12,9 +12,8 @@ from strew.errors import NotFoundError, UnavailableError
 from strew.protocol.publication import Publication, is_withdrawn
 from tests.discovery.announce.makers import announce
 from tests.tracker.members import Rumours
-from tests.tracker.served import Served, served
-from tests.tracker.test_naming import ALICES, Office
-from tests.tracker.test_service import APP, whole
+from tests.tracker.served import APP, Served, served, whole
+from tests.tracker.signing import ALICES, Office
 
 NAME = Name("app", "v1")
 GIVEN = Publication(
