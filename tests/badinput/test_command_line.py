@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from strew.cli.main import COMMANDS
+from tests.badinput.commands import refused
 from tests.badinput.daemons import PATIENCE_S, Daemons, ends_with, make_file
 from tests.support.machines import remove
 from tests.support.processes import Done, call, run, until
@@ -35,16 +36,6 @@ def place(daemons: Daemons, tmp_path: Path) -> Iterator[Path]:
 
 def run_command(daemons: Daemons, place: Path, *words: str) -> Done:
     return call(*words, env=daemons.fleet.env, cwd=place)
-
-
-def refused(done: Done, code: int, *parts: str) -> None:
-    """One line on stderr with these parts in it, nothing on stdout, and the exit code."""
-    assert (done.code, done.out) == (code, ""), (done.code, done.out, done.err)
-    assert done.err.startswith("strew: ") and done.err.endswith("\n"), done.err
-    line = done.err[:-1]
-    assert "\n" not in line and line.isprintable() and len(line) < 600, done.err
-    for part in parts:
-        assert part in line, line
 
 
 # --- words ---------------------------------------------------------------------------------------

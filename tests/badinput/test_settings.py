@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.badinput.commands import refused
 from tests.badinput.daemons import Daemons
-from tests.badinput.test_command_line import refused
 from tests.support.processes import call
 
 FILES: dict[str, tuple[bytes, str]] = {

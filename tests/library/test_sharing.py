@@ -4,11 +4,9 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
@@ -29,23 +27,10 @@ from strew.errors import DiskError
 from strew.library.calls import Reporter
 from strew.node import Withdrawn
 from strew.settings.config import load
-from tests.library.conftest import WEIGHTS, write_model
+from tests.library.conftest import WEIGHTS
 from tests.store.merges import edit_unnoticed, picture, texts, write
-from tests.support.processes import environment
-
-LOCAL = "127.0.0.1"
-
-
-@pytest.fixture(autouse=True)
-def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A program with the folder `m`, on a machine without a fleet. It leaves no temporary file."""
-    write_model(tmp_path / "m")
-    (tmp_path / "tmp").mkdir()
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "tmp"))
-    with mock.patch.dict(os.environ, environment(tmp_path / "home"), clear=True):
-        yield
-    assert not os.listdir(tmp_path / "tmp")
+from tests.support.alone import LOCAL
+from tests.support.alone import alone as alone
 
 
 @pytest.mark.slow

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.commands.test_cp import WEIGHTS, Hosts, portrait
-from tests.cli.commands.test_cp import hosts as hosts
+from tests.client.copy.local_hosts import WEIGHTS, Hosts, portrait
+from tests.client.copy.local_hosts import hosts as hosts
 from tests.support.processes import call
 from tests.support.programs import program
 from tests.support.users import OTHER, OWNER, ROOT_ONLY

@@ -18,8 +18,8 @@ from strew.store.chunks.placement import Files
 from strew.store.disk import DiskStore
 from strew.store.ingest import ingest, scanning, snapshots
 from strew.store.ingest.in_use import SourceInUse
-from tests.cli.commands.test_cp import WEIGHTS
-from tests.cli.commands.test_cp import hosts as hosts
+from tests.client.copy.local_hosts import WEIGHTS
+from tests.client.copy.local_hosts import hosts as hosts
 from tests.store.makers import append
 from tests.store.merges import edit_unnoticed, write
 from tests.support import sources

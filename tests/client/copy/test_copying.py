@@ -32,8 +32,8 @@ from strew.store.merge.rules import MergeRules
 from strew.tasks import Tasks
 from tests.agent.gossiping_fleet import until, write
 from tests.client.listening import Heard
-from tests.library.test_sharing import LOCAL
-from tests.library.test_sharing import alone as alone
+from tests.support.alone import LOCAL
+from tests.support.alone import alone as alone
 
 READY = {"type": "ready", "protocol": OWN.text}
 FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}

@@ -16,7 +16,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
 from strew.store.merge.rules import MERGING
 from strew.store.system.identity import Identity
-from tests.cli.commands.test_cp import hosts as hosts
+from tests.client.copy.local_hosts import hosts as hosts
 from tests.store.makers import manifest_of
 from tests.support.processes import call
 

@@ -32,10 +32,10 @@ from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.tasks import Tasks
 from tests.agent.gossiping_fleet import content, until, write
-from tests.cli.commands.test_cp import portrait
+from tests.client.copy.local_hosts import portrait
 from tests.client.listening import Heard
-from tests.library.test_sharing import LOCAL
-from tests.library.test_sharing import alone as alone
+from tests.support.alone import LOCAL
+from tests.support.alone import alone as alone
 from tests.support.ports import own_port
 
 

@@ -25,9 +25,9 @@ from strew.settings.config import load
 from tests.agent.artifacts.test_fetches import KEY
 from tests.agent.artifacts.test_holds import manifest_of
 from tests.client.listening import Heard
-from tests.library.test_sharing import LOCAL
-from tests.library.test_sharing import alone as alone
 from tests.mirrors.web_server import Source
+from tests.support.alone import LOCAL
+from tests.support.alone import alone as alone
 
 OF_ANOTHER_FLEET = {
     "join": (Address("tracker", 7301),),

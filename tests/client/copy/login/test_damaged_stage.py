@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.cli.commands.test_cp import hosts as hosts
+from tests.client.copy.local_hosts import hosts as hosts
 from tests.store.merges import picture
 
 HOST = """import glob, os, sys

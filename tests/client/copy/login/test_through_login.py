@@ -10,8 +10,8 @@ import pytest
 from strew.client.copy import shells
 from strew.client.copy.login.answers import Answers
 from strew.store.ingest import snapshots
-from tests.cli.commands.test_cp import WEIGHTS, portrait
-from tests.cli.commands.test_cp import hosts as hosts
+from tests.client.copy.local_hosts import WEIGHTS, portrait
+from tests.client.copy.local_hosts import hosts as hosts
 from tests.packing.contents import program, rebuilt
 from tests.store.merges import picture, texts, write
 from tests.support.processes import call
