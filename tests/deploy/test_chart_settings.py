@@ -9,8 +9,8 @@ import pytest
 
 from strew.errors import ConfigurationError
 from strew.security.trust.keys import SigningKey
+from strew.settings import keys
 from strew.settings.config import load
-from strew.settings.keys import ANY_KEYS
 from strew.settings.setting import Setting
 from tests.deploy.scraping import DEPLOY
 
@@ -19,7 +19,7 @@ jsonschema = pytest.importorskip("jsonschema")
 DEFINITIONS = json.loads((DEPLOY / "helm/strew/values.schema.json").read_text())["definitions"]
 
 OF_CHART = {"listen", "data", "into", "fleet-key", "zone", "join", "follow", "profile"}
-KEYS = sorted(ANY_KEYS.keys() - OF_CHART)
+KEYS = sorted(keys.KEYS.keys() - OF_CHART)
 
 FREE_UNITS = ("file", "folder", "command", "HOST:PORT", "host", "repository")
 """The schema takes any text for these."""
@@ -55,7 +55,7 @@ def test_the_schema_has_the_settings_of_strew() -> None:
 
 @pytest.mark.parametrize("key", KEYS)
 def test_the_schema_and_strew_agree(key: str, tmp_path: Path) -> None:
-    setting, file = ANY_KEYS[key], tmp_path / "config.toml"
+    setting, file = keys.KEYS[key], tmp_path / "config.toml"
     schema = {"$ref": "#/definitions/settings", "definitions": DEFINITIONS}
     validator = jsonschema.Draft7Validator(schema)
     is_free = any(unit in setting.unit for unit in FREE_UNITS)

@@ -20,7 +20,7 @@ from cyclopts import (
 from strew.cli.inputs.parameters import FLAG_GROUPS, CommandApp, Heading, Parameter
 from strew.client.output.text import one_line
 from strew.errors import UsageError, may_be_key, quoted, tickets_in
-from strew.settings.keys import ANY_KEYS
+from strew.settings.keys import KEYS
 
 _HELP_FLAGS = ("--help", "-h")
 
@@ -119,7 +119,7 @@ def _refuse_empty(root: App, command: CommandApp, tokens: list[str]) -> None:
     for word in (*joined, *before):
         if not (word.startswith("-") and word in valued):
             raise UsageError("an argument is empty: ''", hint=_UNSET)
-        if word not in _MAY_BE_EMPTY and word.removeprefix("--") not in ANY_KEYS:
+        if word not in _MAY_BE_EMPTY and word.removeprefix("--") not in KEYS:
             raise UsageError(f"{word} is empty", hint=f"{_UNSET}; or leave the flag out")
 
 

@@ -2,6 +2,7 @@
 at shutdown."""
 
 import asyncio
+import os
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -22,7 +23,7 @@ from strew.client.machine.systemd import record_settings, with_unit_folder
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.settings.changes import refuse_emptied_file, refuse_misplaced_names, reloaded
-from strew.settings.config import Configuration, Role
+from strew.settings.config import Configuration, Role, unknown_variables
 from strew.settings.settings import Settings
 
 _log = Logger(__name__)
@@ -85,6 +86,17 @@ class TransferReports:
             saved_bytes=transfer.saved_bytes,
             reused_bytes=size_bytes - transfer.fetched_bytes,
             from_origin_ratio=_from_origin_ratio(transfer),
+        )
+
+
+def start_log(found: Configuration) -> None:
+    """Set up the log of a process, and name the variables that it ignores."""
+    configure_logs(found)
+    for variable in unknown_variables(os.environ):
+        _log.warning(
+            "ignoring a variable that is not a setting",
+            variable=variable,
+            remedy="'strew config explain' lists all settings",
         )
 
 

@@ -23,7 +23,7 @@ import msgspec
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
 from strew.security.certificates.own import has_enrolled
 from strew.settings.hub import ENDPOINT, hub_in
-from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
+from strew.settings.keys import KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import (
     is_missing_file,
     read_database,
@@ -195,8 +195,16 @@ def default_data_folder(environ: Mapping[str, str], role: Role) -> Path | None:
 def nearest_key(key: str) -> str | None:
     """The known key that is most similar to a misspelt one."""
     wanted = key.lower().replace("_", "-")
-    found = difflib.get_close_matches(wanted, ANY_KEYS, n=1, cutoff=0.6)
-    return ANY_KEYS[found[0]].key if found else None
+    found = difflib.get_close_matches(wanted, KEYS, n=1, cutoff=0.6)
+    return found[0] if found else None
+
+
+def unknown_variables(environ: Mapping[str, str]) -> list[str]:
+    """The variables STREW_* that mean nothing to a node or a tracker. They are no error, because
+    hooks, Kubernetes and users' own scripts set such names too."""
+    known = {*map(variable_for, (*KEYS, "config", "debug", "json", "quiet"))}
+    given = (name for name, text in environ.items() if text and name.startswith("STREW_"))
+    return sorted(name for name in given if name not in known)
 
 
 def _choose(setting: Setting, layers: Sequence[Mapping[str, _Given]]) -> _Given | None:
@@ -247,12 +255,7 @@ def _from_flags(flags: Mapping[str, FlagValue]) -> dict[str, _Given]:
         if value is None or value == () or value == []:
             continue
         texts = (value,) if isinstance(value, str) else tuple(value)
-        setting, flag = ANY_KEYS[key], f"--{key}"
-        if other := layer.get(setting.key):  # given by two of its names
-            if not setting.many:
-                raise UsageError(f"{flag}: given twice", hint=f"also as {other.origin}")
-            texts, flag = other.texts + texts, f"{other.origin} or {flag}"
-        layer[setting.key] = _Given(texts, Origin(Precedence.FLAG, flag))
+        layer[key] = _Given(texts, Origin(Precedence.FLAG, KEYS[key].flag))
     return layer
 
 
@@ -261,13 +264,13 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, _Given]:
     removed, because Docker's --env-file keeps them. The fleet key can also be a systemd credential,
     which is empty if the machine joins with a token."""
     layer: dict[str, _Given] = {}
-    for key, setting in ANY_KEYS.items():  # the present key comes first, and takes precedence
+    for key in KEYS:
         variable = variable_for(key)
         text = environ.get(variable, "").strip("\r\n")
         if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
             text = text[1:-1]
         if text:
-            layer.setdefault(setting.key, _Given((text,), Origin(Precedence.ENVIRONMENT, variable)))
+            layer[key] = _Given((text,), Origin(Precedence.ENVIRONMENT, variable))
     credential = Path(environ.get(CREDENTIALS, ""), FLEET_KEY_FILE)
     if CREDENTIALS in environ and "fleet-key" not in layer and _is_readable_file(credential):
         text = str(credential)
@@ -300,7 +303,7 @@ def _from_file(path: Path, text: str) -> dict[str, dict[str, _Given]]:
     """The values in the file by section; those above all sections have the key ''."""
     layers: dict[str, dict[str, _Given]] = {"": {}}
     for key, value in _parse_toml(path, text).items():
-        if not isinstance(value, dict) or key in ANY_KEYS:
+        if not isinstance(value, dict) or key in KEYS:
             _add(layers[""], path, "", key, value)
         elif key.lower() in SECTIONS:
             section = layers.setdefault(key.lower(), {})
@@ -317,7 +320,7 @@ def _from_file(path: Path, text: str) -> dict[str, dict[str, _Given]]:
 def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: object) -> None:
     """Add a value from the file; `rate_up` is accepted for `rate-up`."""
     origin = Origin(Precedence.FILE, f"{path}: {where}{key}")
-    setting = ANY_KEYS.get(key.lower().replace("_", "-"))
+    setting = KEYS.get(key.lower().replace("_", "-"))
     if setting is None:
         near = nearest_key(key)
         raise ConfigurationError(

@@ -35,9 +35,6 @@ SETTINGS: dict[str, Setting] = _collect()
 KEYS: dict[str, Setting] = {setting.key: setting for setting in (*SETTINGS.values(), RATE_BOTH)}
 """All settings by key."""
 
-ANY_KEYS = KEYS | {key: setting for setting in KEYS.values() for key in setting.earlier_keys}
-"""The same, and by their earlier keys."""
-
 
 def shown(setting: Setting, value: object) -> str:
     """The text of a value; secrets are hidden, also those in a URL or a command."""

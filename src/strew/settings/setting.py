@@ -52,9 +52,8 @@ class Setting(msgspec.Struct, frozen=True):
     `parse` reads its text and raises UsageError. `default` is text in the same form; empty means
     none. `lowest` and `highest` are inclusive limits in `unit`. `raising` and `lowering` describe
     the effect of a change. `many`: maximum number of values, given as repeated flags, separated by
-    commas, or as a list in the file. `earlier_keys` are its keys in released versions: they still
-    work as flags, as variables and in the file, but no help shows them. `reloads`: a running
-    process takes a new value over (strew.agent.member.MemberProcess.apply)."""
+    commas, or as a list in the file. `reloads`: a running process takes a new value over
+    (strew.agent.member.MemberProcess.apply)."""
 
     key: str
     parse: Callable[[str], Any]
@@ -67,7 +66,6 @@ class Setting(msgspec.Struct, frozen=True):
     lowering: str = ""
     many: int = 0
     secret: bool = False
-    earlier_keys: tuple[str, ...] = ()
     reloads: bool = False
 
     @property

@@ -57,7 +57,7 @@ from strew.settings.timetable import Rate, parse_rate_or_timetable
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 Profile = Literal["lab", "strict"]
-"""Users know `lab` as shared-key. The value stays, as --json and the HTTP API have released it."""
+"""Users know `lab` as shared-key. --json and the HTTP API show the value `lab`."""
 
 Mirror = Literal["url", "hf", "oci"]
 OciPrivate = Literal["skip", "own", "challenge"]
@@ -629,7 +629,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "('strew mirror install')",
             unit="url|hf|oci",
             many=len(get_args(Mirror)),
-            earlier_keys=("door",),
         ),
     ]
     mirror_upstream: Annotated[
@@ -644,7 +643,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="host or network",
             many=MIRROR_HOSTS_MAX,
             raising="programs on this machine reach more through it",
-            earlier_keys=("door-upstream",),
         ),
     ]
     mirror_allow: Annotated[
@@ -656,7 +654,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="network",
             many=MIRROR_HOSTS_MAX,
             raising="these machines can read without a token what --mirror-upstream allows",
-            earlier_keys=("door-allow",),
         ),
     ]
     hf_upstream: Annotated[
@@ -716,7 +713,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             lowest=MIB,
             raising="less is read from the source again",
             lowering="uses less disk; larger files are refused",
-            earlier_keys=("door-keep",),
         ),
     ]
 

@@ -26,7 +26,7 @@ from strew.cli.terminal.tables import table
 from strew.client.machine.data_folders import sudo_hint
 from strew.errors import ConfigurationError, NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
-from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
+from strew.settings.keys import KEYS, SETTINGS, shown
 from strew.settings.setting import SHARED_KEY, Setting
 
 app = command_app(
@@ -65,7 +65,6 @@ def show(
             "source": where.source.name.lower(),
             "where": str(where),
         }
-        settings |= dict.fromkeys(setting.earlier_keys, settings[setting.key])
     rows = rows if origin else [row[:2] for row in rows]
     out.lines(table(rows, cuts=rows[0][1:]))
     if found.file is None and not any(
@@ -158,7 +157,7 @@ def explain(
         out.note("'strew config explain SETTING' shows the effect of higher and lower values")
         out.result(settings=[_facts(setting) for setting in KEYS.values()])
         return
-    setting = ANY_KEYS.get(key.removeprefix("--"))
+    setting = KEYS.get(key.removeprefix("--"))
     if setting is None:
         near = nearest_key(key)
         hint = f"did you mean {near!r}?" if near else "'strew config explain' lists all"

@@ -26,10 +26,10 @@ from strew.cli.service import (
     TransferReports,
     hand_over,
     keep_writing,
+    start_log,
     stop_or_failure,
 )
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
-from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import HAND_MADE, dashboard_lines, welcome_lines
 from strew.client.machine.data_folders import is_loopback, record_address
@@ -76,7 +76,7 @@ async def node(
 async def _run(source: SettingsSource, out: Output) -> int:
     """Run until a signal comes. Returns the exit code."""
     found = with_free_folder(source.first)
-    configure_logs(found)
+    start_log(found)
     require_valid_today(found.settings)
     settings = found.settings
     disk = await in_thread(

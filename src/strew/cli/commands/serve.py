@@ -41,10 +41,10 @@ from strew.cli.service import (
     TransferReports,
     hand_over,
     keep_writing,
+    start_log,
     stop_or_failure,
 )
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
-from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
     HAND_MADE,
@@ -112,7 +112,7 @@ async def serve(
 async def _serve(source: SettingsSource, out: Output) -> int:
     """Open the data folder and the keys, and run until a signal comes. Returns the exit code."""
     found = with_free_folder(source.first)
-    configure_logs(found)
+    start_log(found)
     require_valid_today(found.settings)
     others = await in_detached_thread(others_to_join, found.settings)
     settings = msgspec.structs.replace(found.settings, join=others)
@@ -302,7 +302,7 @@ def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
         return key
 
     if settings.tls_cert is None and settings.tls_issuer is None:
-        with suppress(DatabaseAwayError):  # an upgraded tracker starts without it, as before
+        with suppress(DatabaseAwayError):  # a tracker that has its keys starts without it
             share_keys(database, folder, [AUTHORITY_FILE], make_too)
     return key
 

@@ -16,7 +16,7 @@ from strew.cli.inputs.process_list import hide_arguments
 from strew.content.selection import Selection
 from strew.errors import UsageError, without_credentials
 from strew.settings.config import Configuration, FlagValue, Role, load
-from strew.settings.keys import ANY_KEYS
+from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration
 from strew.settings.settings import TRACKER_PORT
 
@@ -112,8 +112,8 @@ _ADVANCED_KEYS = frozenset(
 
 def setting(key: str, *, default: str = "") -> Parameter:
     """The flag of a setting. `default` is shown if the command's default differs from the
-    setting's. The flag of an earlier key is hidden."""
-    setting = ANY_KEYS[key]
+    setting's."""
+    setting = KEYS[key]
     chosen = default or setting.default
     about = setting.about
     if about.partition(":")[0] not in setting.unit.split("|"):  # values stay as they are typed
@@ -121,7 +121,6 @@ def setting(key: str, *, default: str = "") -> Parameter:
     about += f". [default: {chosen}]" if chosen else "."
     return Parameter(
         name=f"--{key}",
-        show=None if key == setting.key else False,
         help=about,
         negative="",
         show_default=False,
@@ -377,10 +376,6 @@ class MirrorFlags:
     oci_private: Annotated[Text, setting("oci-private")] = None
     oci_skip: Annotated[Texts, setting("oci-skip")] = None
     oci_tag_ttl: Annotated[Text, setting("oci-tag-ttl")] = None
-    door: Annotated[Texts, setting("door")] = None
-    door_upstream: Annotated[Texts, setting("door-upstream")] = None
-    door_allow: Annotated[Texts, setting("door-allow")] = None
-    door_keep: Annotated[Text, setting("door-keep")] = None
 
 
 @_settings_group
@@ -446,6 +441,6 @@ def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:
 
 def _is_secret(key: str, text: str) -> bool:
     """Whether a flag has a secret itself, and not the name of a file with it."""
-    if ANY_KEYS[key].secret:
+    if KEYS[key].secret:
         return not os.path.lexists(text)
     return without_credentials(text) != text
