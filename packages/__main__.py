@@ -45,9 +45,6 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--release", type=int, default=1, help="number of this build of a version")
     parser.add_argument("--into", type=Path, default=DIST, help="default: dist")
     parser.add_argument("--sign-with", metavar="KEY", help="name or id of a private key in GnuPG")
-    # These two have no effect. Build scripts for earlier releases pass them.
-    parser.add_argument("--python", help=argparse.SUPPRESS)
-    parser.add_argument("--no-compile", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     args.into = args.into.resolve()  # rpmbuild works in another folder
     if args.machine not in MACHINES:

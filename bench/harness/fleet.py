@@ -93,10 +93,7 @@ class Node:
         return Delivery(
             published_s=published_s,
             started_s=event["at_s"] - event["seconds"],
-            # release 0.1.0 does not report it, but the files' mtime is that time
-            written_s=event["at_s"] - event["installing_seconds"]
-            if "installing_seconds" in event
-            else status.st_mtime,
+            written_s=event["at_s"] - event["installing_seconds"],
             placed_s=status.st_ctime,
             size_bytes=event["size_bytes"],
         )

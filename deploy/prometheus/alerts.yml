@@ -53,11 +53,10 @@ groups:
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewrolloutstopped
 
       # 5 minutes after the last byte: 2 until the window is empty, and 3 more. A machine that
-      # verifies or installs what it has needs no byte; version 0.1.0 does not report that.
+      # verifies or installs what it has needs no byte.
       - alert: StrewTransferStalled
         expr: >-
-          strew_transfers_active - strew_transfers_paused
-          - (strew_transfers_local or 0 * strew_transfers_active) > 0
+          strew_transfers_active - strew_transfers_paused - strew_transfers_local > 0
           and on (job, instance)
           sum by (job, instance) (increase(strew_chunk_bytes_received_total[2m])) == 0
         for: 3m

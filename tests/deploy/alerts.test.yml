@@ -12,11 +12,15 @@ tests:
         values: 1x80
       - series: 'strew_transfers_paused{job="strew", instance="stuck"}'
         values: 0x80
+      - series: 'strew_transfers_local{job="strew", instance="stuck"}'
+        values: 0x80
       - series: 'strew_chunk_bytes_received_total{job="strew", instance="stuck", source="near"}'
         values: 5000000x80
       - series: 'strew_transfers_active{job="strew", instance="slow"}'
         values: 1x80
       - series: 'strew_transfers_paused{job="strew", instance="slow"}'
+        values: 0x80
+      - series: 'strew_transfers_local{job="strew", instance="slow"}'
         values: 0x80
       - series: 'strew_chunk_bytes_received_total{job="strew", instance="slow", source="near"}'
         values: 0+1000x80
@@ -32,6 +36,8 @@ tests:
         values: 1x80
       - series: 'strew_transfers_paused{job="strew", instance="full"}'
         values: 1x80
+      - series: 'strew_transfers_local{job="strew", instance="full"}'
+        values: 0x80
       - series: 'strew_chunk_bytes_received_total{job="strew", instance="full", source="near"}'
         values: 0x80
     alert_rule_test:

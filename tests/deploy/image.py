@@ -17,8 +17,6 @@ def _download_wheels(context: Path, folder: Path) -> None:
     """Fetch the libraries as this machine's pip is set up: the folder has no such settings."""
     project = tomllib.loads((context / "pyproject.toml").read_text())
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    if "STREW_COMPILE=1" in (context / "Dockerfile").read_text():  # as in earlier releases
-        needed += ["mypy", "setuptools"]
     (extras,) = re.findall(r"'\.\[(.*)\]'", (context / "Dockerfile").read_text())
     for extra in extras.split(","):
         needed += project["project"]["optional-dependencies"][extra]
@@ -40,5 +38,4 @@ def build_image(context: Path, folder: Path, cache: pytest.Cache) -> dockerfile.
         return root
 
     offline = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS, "DEBIAN_FRONTEND": "noninteractive"}
-    unoptimized = {"CFLAGS": "-O0"}  # an earlier release then compiles in a third of the time
-    return dockerfile.build(context / "Dockerfile", stage, offline | unoptimized)
+    return dockerfile.build(context / "Dockerfile", stage, offline)

@@ -1,6 +1,5 @@
 """The packages do the main job on a system of their own, and leave it as their users expect."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -152,25 +151,18 @@ def test_the_deb_is_built_installed_and_used(tmp_path: Path) -> None:
         "--only=deb",
         f"--into={tmp_path}/tmp/1",
     ]
-    without_effect = ["--no-compile", f"--python={sys.executable}"]
-    env = os.environ | {"STREW_COMPILE": "1"}
-    subprocess.run([*command, *without_effect], cwd=ROOT, env=env, check=True)
+    subprocess.run(command, cwd=ROOT, check=True)
     (tmp_path / "tmp").chmod(0o1777)
-    story = "export STREW_COMPILE=1; dpkg --purge strew"  # this machine may have its own
+    story = "dpkg --purge strew"  # this machine may have its own
     story += STORY.partition("echo upgrade")[0].format(install="dpkg --no-triggers --install")
     print(debian.run(tmp_path, story, within_s=400, mounts=debian.OVERLAY))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_wheel_is_reproducible_whatever_strew_compile_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_wheel_is_reproducible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SOURCE_DATE_EPOCH", "1700000000")
-    wheels = []
-    for value in ("0", "1"):
-        monkeypatch.setenv("STREW_COMPILE", value)
-        wheels.append(build_wheel(tmp_path / value))
+    wheels = [build_wheel(tmp_path / folder) for folder in ("first", "second")]
     assert wheels[0].read_bytes() == wheels[1].read_bytes()
     assert wheels[1].name.endswith("-py3-none-any.whl")
 

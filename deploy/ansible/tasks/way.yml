@@ -1,12 +1,9 @@
 # Finds out where certificates come from, and whether the fleet is locked. A fleet that has a CA from
-# an earlier run keeps it, and a released strew has no other way.
+# an earlier run keeps it.
 
 - name: Ask how the fleet gets its certificates
   ansible.builtin.shell: |
-    if test -e {{ strew_tls }}/ca/ca.pem || ! strew lock --help 2>/dev/null | grep -q -e --dry-run
-    then echo hand-made
-    fi
-    if strew token new --help 2>/dev/null | grep -q -e --tracker; then echo trackers-join; fi
+    if test -e {{ strew_tls }}/ca/ca.pem; then echo hand-made; fi
     cat {{ strew_serve_data }}/{{ strew_state_file }} 2>/dev/null || true
     set -- {{ strew_serve_data }}; {{ strew_print_fleet }}
   delegate_to: "{{ strew_serve_host }}"
@@ -23,8 +20,8 @@
 
 - name: Check that further trackers can join
   ansible.builtin.assert:
-    that: not strew_has_several_trackers or (strew_enrols and 'trackers-join' in strew_way.stdout_lines)
+    that: not strew_has_several_trackers or strew_enrols
     fail_msg: >-
       The group {{ strew_serve_group }} must have exactly one machine while the fleet has hand-made
-      certificates, or a strew without 'strew token new --tracker'.
+      certificates.
     quiet: true

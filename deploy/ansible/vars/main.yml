@@ -47,7 +47,7 @@ strew_derived_for_both:
   listen: "{{ '[::]' if strew_is_ipv6 else '0.0.0.0' }}:{{ strew_ports[strew_process] }}"
   allow-host: "{{ [strew_address] if strew_is_host_name else [] }}"
   zone: "{{ strew_zone }}"
-  # Every version of strew knows the profile shared-key as lab. A locked fleet needs no setting.
+  # lab is the value of the profile shared-key. A locked fleet needs no setting.
   profile: "{{ 'strict' if strew_is_hand_made else 'lab' }}"
   tls-ca: "{{ strew_tls ~ '/ca.pem' if strew_is_hand_made else '' }}"
   tls-cert: "{{ strew_tls ~ '/' ~ strew_process ~ '.pem' if strew_is_hand_made else '' }}"

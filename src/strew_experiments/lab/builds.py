@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from typing import NamedTuple
 
 from strew.errors import UsageError
 
@@ -14,19 +13,11 @@ THIS = "this"
 
 HELP_WITHIN_S = 60.0
 
-
-class Build(NamedTuple):
-    """`program` is the path of a build's `strew`; empty for the running build. The flags of its
-    mirrors begin with `mirror_flag`, which was --door in earlier releases."""
-
-    program: str = ""
-    mirror_flag: str = "--mirror"
+RUNNING = ""
+"""The running build. Any other is given by the path of its `strew`."""
 
 
-RUNNING = Build()
-
-
-def find_build(program: str) -> Build:
+def find_build(program: str) -> str:
     """The build of a program, or of THIS. UsageError if the program is not strew."""
     if program == THIS:
         return RUNNING
@@ -46,4 +37,4 @@ def find_build(program: str) -> Build:
         raise UsageError(f"{program!r} does not run: {error}", hint=hint) from None
     if b"--follow" not in done.stdout:
         raise UsageError(f"{program!r} is not strew", hint=hint)
-    return Build(os.path.abspath(path), "--mirror" if b"--mirror" in done.stdout else "--door")
+    return os.path.abspath(path)

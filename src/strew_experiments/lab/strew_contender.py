@@ -36,7 +36,7 @@ from strew_experiments.demo.fleet import (
     until_tracker_knows,
 )
 from strew_experiments.demo.measure import counter_sum
-from strew_experiments.lab.builds import RUNNING, Build
+from strew_experiments.lab.builds import RUNNING
 from strew_experiments.lab.config import payload_bytes
 from strew_experiments.lab.contender import FinishedTransfer, FirstByte
 from strew_experiments.lab.network import Bench, Host, in_turns
@@ -77,11 +77,11 @@ class Strew:
     tracker: Literal["origin", "beside", "nowhere"] = "origin"
     tracker_dies: bool = False
     restarts: bool = True
-    build: Build = RUNNING
+    build: str = RUNNING
 
-    def with_build(self, build: Build) -> Strew:
+    def with_build(self, build: str) -> Strew:
         """The same contender, with the processes of a build. Its name says which."""
-        name = f"{self.name}@{build.program}" if build.program else self.name
+        name = f"{self.name}@{build}" if build != RUNNING else self.name
         return replace(self, name=name, build=build)
 
     def missing(self) -> str | None:
@@ -395,11 +395,10 @@ class _Fleet:
         """The flags that let a host's node read the source, and offer the way's mirror."""
         if self._source is None:
             return []
-        mirror = self._build.mirror_flag
         upstream = self._source.url if self._way.mirror == "oci" else self._source.address
-        words = [f"{mirror}-upstream", upstream, "--hf-upstream", self._source.url]
+        words = ["--mirror-upstream", upstream, "--hf-upstream", self._source.url]
         if self._way.mirror and host.number:
-            words += [mirror, self._way.mirror, f"{mirror}-allow", host.address]
+            words += ["--mirror", self._way.mirror, "--mirror-allow", host.address]
         return words
 
     async def _process(self, host: Host, name: str, words: list[str]) -> Child:
@@ -412,7 +411,7 @@ class _Fleet:
             self._key,
             self._bench.folder,
             wrapping=self._bench.wrapping(host),
-            program=self._build.program,
+            program=self._build,
             variables=variables,
         )
         self._bench.until_closed.push_async_callback(child.stop)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import UsageError
-from strew_experiments.lab.builds import RUNNING, Build, find_build
+from strew_experiments.lab.builds import RUNNING, find_build
 from strew_experiments.lab.strew_contender import Strew
 
 
@@ -16,10 +16,9 @@ def program(folder: Path, help_text: str) -> str:
     return str(path)
 
 
-@pytest.mark.parametrize("flag", ["--door", "--mirror"])
-def test_a_build_gets_the_flags_that_it_knows(tmp_path: Path, flag: str) -> None:
-    path = program(tmp_path, f"--follow {flag}")
-    assert find_build(path) == Build(path, flag)
+def test_another_build_is_named_by_its_path(tmp_path: Path) -> None:
+    path = program(tmp_path, "--follow")
+    assert find_build(path) == path
     assert Strew().with_build(find_build(path)).name == f"strew@{path}"
 
 

@@ -9,9 +9,7 @@ Longer times pass while the whole fleet is off or suspended. Only this family ha
 dates of certificates (`World.checks_dates`), and its trackers take 20 tokens in place of 1,000.
 """
 
-import argparse
 import sys
-from functools import partial
 
 from tests.fleets.command_line import main
 from tests.fleets.lasting.running import Lasting
@@ -47,15 +45,6 @@ MINIMUMS = {
 """About two thirds of what the fixed seeds judge. Each must reach its tenth year."""
 
 if __name__ == "__main__":
-    own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    own.add_argument("--released", action="store_true", help="do only what released versions can")
-    is_released = own.parse_known_args()[0].released
     derive_arguments_once("ls", "lock", "evict", "forget")
-    code = main(
-        partial(draw_scenario, is_released=is_released),
-        module="tests.fleets.lasting" + " --released" * is_released,
-        minimums=MINIMUMS,
-        run_class=Lasting,
-        parents=[own],
-    )
+    code = main(draw_scenario, module="tests.fleets.lasting", minimums=MINIMUMS, run_class=Lasting)
     sys.exit(code)

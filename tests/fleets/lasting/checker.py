@@ -108,10 +108,9 @@ class Checker:
         if self._has_newest(host):
             self._people.fail("outcast", f"{host.name} gets a version after its eviction")
         self._fleet.judged("an evicted machine stays out")
-        if not self._fleet.shape.is_released:
-            if not self._soon(lambda: not self.is_ready(host), RECOVERS_S):
-                self._people.fail("ready", f"{host.name} is ready after its eviction")
-            self._fleet.judged("a process that cannot work is not ready")
+        if not self._soon(lambda: not self.is_ready(host), RECOVERS_S):
+            self._people.fail("ready", f"{host.name} is ready after its eviction")
+        self._fleet.judged("a process that cannot work is not ready")
         self._fleet.retire(host.name)
         self.evicted.append(host)
 
@@ -178,8 +177,8 @@ class Checker:
 
     def ready_is_true(self, host: Member, during: str) -> None:
         """A process that is ready can be talked to, at least by its own clock."""
-        if host.role == "node" and (self._fleet.shape.is_released or not self._people.is_locked):
-            return  # such a node needs no certificate, or does not report it
+        if host.role == "node" and not self._people.is_locked:
+            return  # such a node needs no certificate
         problems = []
 
         def is_true() -> bool:

@@ -146,12 +146,11 @@ class Episodes:
     def outlive_signatures(self) -> None:
         """Nothing is pushed for more than a year. A new machine still gets the last version that
         the tracker has signed, and an alert names one that a person has signed."""
-        people, is_released = self._people, self._fleet.shape.is_released
-        version = "" if is_released else people.push_with_own_key()
+        people = self._people
+        version = people.push_with_own_key()
         for days in (180, 185 - WARNED_DAYS):
             self._days.suspend(days)
-        if version:
-            self._checker.alert_names("signature", version)
+        self._checker.alert_names("signature", version)
         self._days.suspend(30)
         people.let_in(host := people.new_node())
         self._checker.have_newest("a year without a push", [host])

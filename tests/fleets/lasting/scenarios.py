@@ -25,9 +25,6 @@ TRAITS = (
 ROUND = 4
 """So many seeds in a row share all traits among them, so that a short range misses none."""
 
-UNRELEASED = ("token ends", "restart in a push", "new authority")
-"""Traits that need a command, a metric or a promise that released versions lack."""
-
 TLS_FILES = ("tls/own.key", "tls/own.pem", "tls/ca.pem")
 FILES = {
     "lost secret": ("authority.key", "authority.key", "publisher.key", "fleet.key"),
@@ -58,8 +55,6 @@ class Founding(Shape):
     """The build server has the fleet key beside its token."""
     wrong_by_s: int = 0
     """All clocks are wrong by this much until the machines have joined."""
-    is_released: bool = False
-    """It is held only to what released versions promise."""
 
 
 def draw_traits(seed: int) -> list[str]:
@@ -138,32 +133,27 @@ class _Author:
                 self.add("replace_authority", at=tracker, off=[node] * self._maybe(0.5))
 
 
-def draw_scenario(seed: int, *, is_released: bool = False) -> Scenario:
-    """With `is_released`, the scenario has only what released versions can do."""
+def draw_scenario(seed: int) -> Scenario:
     rng, traits = random.Random(f"lasting plan {seed}"), draw_traits(seed)
     trackers = 2 if rng.random() < 0.3 or "dead tracker" in traits else 1
     is_founded_wrong = "wrong clock at the founding" in traits
     by_key = [name for name in ("node1", "node2") if rng.random() < 0.4 + 0.4 * is_founded_wrong]
-    by_key += ["tracker2"] * ((rng.random() < 0.35 or is_released) and trackers == 2)
+    by_key += ["tracker2"] * (rng.random() < 0.35 and trackers == 2)
     shape = Founding(
         trackers,
         joins_by_key=tuple(by_key),
-        ci_has_key=rng.random() < 0.3 or is_released,
+        ci_has_key=rng.random() < 0.3,
         wrong_by_s=rng.choice(ERRORS_S) * rng.choice((1, 1, -1)) * is_founded_wrong,
-        is_released=is_released,
     )
     author, locks_late = _Author(rng, shape), rng.random() < 0.3
-    shape = replace(shape, locks_first=not (by_key or locks_late or is_released))
+    shape = replace(shape, locks_first=not (by_key or locks_late))
     days = [rng.choice((20, 200, 500, 900)) for _ in range(2)]
     quiet_after = dict(zip(rng.sample(range(len(traits)), 2), days, strict=True))
     for number, trait in enumerate(traits):
         if number == locks_late:
             author.add("lock")
             author.take_away()
-        before = len(author.steps)
         author.write(trait)
-        if is_released and trait in UNRELEASED:
-            del author.steps[before:]
         if number in quiet_after:
             author.quiet(quiet_after[number])
     kinds = [step.kind for step in author.steps]

@@ -6,7 +6,6 @@ combinations of two, so run some hundred further seeds after a change of the rul
 
 import argparse
 import sys
-from functools import partial
 
 from tests.fleets.command_line import main
 from tests.fleets.releasing.running import Collecting, Releasing
@@ -38,12 +37,11 @@ MINIMUMS = {
 if __name__ == "__main__":
     own = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     own.add_argument("--collect", action="store_true", help="report a violation of each kind")
-    own.add_argument("--untagged", action="store_true", help="let no rollback name a version")
     given = own.parse_known_args()[0]
     flags = [f"--{flag}" for flag, is_given in vars(given).items() if is_given]
     derive_arguments_once("activate", "show", "forget")
     code = main(
-        partial(draw_scenario, has_tags=not given.untagged),
+        draw_scenario,
         module=" ".join(["tests.fleets.releasing", *flags]),
         minimums=MINIMUMS,
         run_class=Collecting if given.collect else Releasing,

@@ -81,10 +81,8 @@ def draw_shape(rng: random.Random, traits: list[str]) -> Shape:
 class _Author:
     """Writes a history in episodes, such as a release with what goes wrong in it."""
 
-    def __init__(
-        self, rng: random.Random, shape: Shape, traits: list[str], *, has_tags: bool
-    ) -> None:
-        self._rng, self._shape, self._traits, self._has_tags = rng, shape, traits, has_tags
+    def __init__(self, rng: random.Random, shape: Shape, traits: list[str]) -> None:
+        self._rng, self._shape, self._traits = rng, shape, traits
         self._nodes, self._joiners = shape.node_names, list(JOINERS)
         self._has_two_names = "two names" in traits
         self._is_steady = False
@@ -183,7 +181,7 @@ class _Author:
         given: dict[str, Any] = {"fails_if_away": self._maybe(0.1)}
         leaves, pick = self._rng.choice(["", "", "", "", "last", "last", "any"]), self._pick()
         further = self._maybe(0.25)
-        if leaves and self._has_tags:
+        if leaves:
             given |= {"leaves": leaves, "pick": pick}
         else:
             given["further"] = further
@@ -290,7 +288,7 @@ class _Author:
 
     def _leave_twice(self) -> None:
         for _ in range(2):
-            is_tagged = self._has_tags and self._maybe(0.6)
+            is_tagged = self._maybe(0.6)
             given = {"leaves": "last"} if is_tagged else {"further": self._maybe(0.7)}
             self._add("rollback", name="app", how={}, is_prepared=False, **given)
 
@@ -311,8 +309,7 @@ class _Author:
             self._add("push", name="app", how={}, **given)
         else:
             self._stage(**given)
-            if self._has_tags:
-                self._add("rollback", name="app", how={}, leaves="any")
+            self._add("rollback", name="app", how={}, leaves="any")
             self.activate("app", pick=0.0)
         self._leave_twice()
 
@@ -326,7 +323,7 @@ class _Author:
         else:
             cut = {"signal": "SIGKILL", "signal_after_s": 2.0}
             self._add("activate", how={"cut": cut}, pause_s=8, **rollout)
-            self._add("rollback", name="app", how={}, leaves="last" * self._has_tags)
+            self._add("rollback", name="app", how={}, leaves="last")
         if self._maybe(0.6):
             self._add("push", name="app", how={}, reuses="tag", stages=self._maybe(0.5))
         self._add("activate", how={}, **rollout)
@@ -519,11 +516,10 @@ class _Author:
             work("app")
 
 
-def draw_scenario(seed: int, *, has_tags: bool = True) -> Scenario:
-    """Without `has_tags`, no rollback names a version, as with the commands of earlier releases."""
+def draw_scenario(seed: int) -> Scenario:
     rng = random.Random(f"releasing {seed}")
     shape = draw_shape(rng, traits := draw_traits(seed, rng))
-    author, length = _Author(rng, shape, traits, has_tags=has_tags), rng.randint(14, 18)
+    author, length = _Author(rng, shape, traits), rng.randint(14, 18)
     author.begin()
     for trait in list(traits):
         author.episode(trait)

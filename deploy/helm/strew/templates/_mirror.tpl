@@ -1,4 +1,4 @@
-{{- /* `helm upgrade --reuse-values` from a chart without the mirror brings no defaults. */ -}}
+{{- /* `helm upgrade --reuse-values` takes no defaults from values.yaml. */ -}}
 {{- define "strew.runtime" -}}
 {{ .Values.mirror.runtime | default "containerd" }}
 {{- end }}
