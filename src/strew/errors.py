@@ -211,7 +211,7 @@ class UnavailableError(PeerError):
 
 
 STOPPING = "this process is stopping"
-"""The message of an UnavailableError by which clients know that, also from released versions."""
+"""The message of an UnavailableError by which clients know that the process is stopping."""
 
 
 class DatabaseAwayError(UnavailableError):

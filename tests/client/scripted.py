@@ -25,19 +25,20 @@ from strew.api.formats.values import (
     SwarmReport,
     SwarmSummary,
 )
+from strew.api.handlers.history import history_report
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import NotFoundError
-from strew.protocol.current_history import history_of
-from strew.protocol.envelope import reference_for
+from strew.protocol.envelope import TAGS_FORMAT, reference_for
 from strew.protocol.history import SavedHistory
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
+from strew.protocol.tags import SavedTags
 from tests.content.test_manifest import single
 from tests.support.processes import Done, call
 
@@ -134,8 +135,7 @@ class Tracker(NodeClient):
         self.outage = (NEVER, NEVER)
         self.changes: list[tuple[float, Callable[[], object]]] = []
         self.requests = 0
-        self.keeps_history = False
-        self._history: Publication | None = None
+        self._histories: dict[str, Publication] = {}
         for reference, artifact in (("app:1", OLD), ("app:current", OLD), ("app:2", NEW)):
             self.give(reference, artifact)
         self._before = dict(self.records)
@@ -272,17 +272,16 @@ class Tracker(NodeClient):
         return list(self.records.values())
 
     async def history(self, name: str, **_: bool) -> HistoryReport:
-        if not self.keeps_history:
-            raise NotFoundError("no history")
         names = NameIndex()
-        names.load(filter(None, (*self.records.values(), self._history)))
-        return HistoryReport(history=history_of(names, name), rollback="", record=self._history)
+        names.load((*self.records.values(), *self._histories.values()))
+        return history_report(name, names, (), ())
 
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
-        unsaved = Unknown(reference_for(SavedHistory, name), request.text)
-        self._history = withdrawal_of(unsaved, self._version, time.time())
-        self._version = self._history.version
-        return self._history
+        kind = SavedTags if request.text.startswith(TAGS_FORMAT) else SavedHistory
+        unsaved = Unknown(reference_for(kind, name), request.text)
+        saved = withdrawal_of(unsaved, self._version, time.time())
+        self._histories[saved.reference], self._version = saved, saved.version
+        return saved
 
     async def resolve(self, name: Name) -> Publication:
         if str(name) not in self.records:

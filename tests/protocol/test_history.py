@@ -125,7 +125,7 @@ def test_a_removed_version_is_skipped_although_previous_names_it() -> None:
     assert numbers(names.history()) == [1, 2, 3] and way_of(names.history(2)) == 1
 
 
-def test_what_released_commands_have_activated_is_added() -> None:
+def test_activations_that_were_not_saved_are_added() -> None:
     names = Names()
     for number in (1, 2, 3, 4):
         names.give(str(number), number)

@@ -35,7 +35,7 @@ def current_of(names: Names) -> Meaning:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_tags_outlast_staging_renewals_and_the_saves_of_released_commands(seed: int) -> None:
+def test_tags_outlast_staging_renewals_and_saves_without_tags(seed: int) -> None:
     rng, names, expected = random.Random(seed), released(("1", 1)), [("1", 1)]
     while len(expected) < 10:
         build = rng.choice(("1", "2", "3", 128 * "x")), rng.randint(1, 3)

@@ -142,5 +142,5 @@ def request_reload(folder: Path) -> SettingChanges:
 def _no_answer(folder: Path) -> UnavailableError:
     return UnavailableError(
         f"the process in {str(folder)!r} does not answer",
-        hint="it may be starting or stopping, or be of an older version, which needs a restart",
+        hint="it may be starting or stopping: try again",
     )

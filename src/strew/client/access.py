@@ -27,7 +27,6 @@ from strew.errors import (
     ConfigurationError,
     DatabaseAwayError,
     DeniedError,
-    NotFoundError,
     StrewError,
 )
 from strew.fleet_key import FleetKey
@@ -74,10 +73,7 @@ def _last_lent(settings: Settings) -> FleetKey | str | None:
 async def _lent_by(tracker: NodeClient, settings: Settings) -> FleetKey | str:
     """The fleet key for the token of the settings, or the reason why it gets none."""
     if (answer := _last_lent(settings)) is None:
-        try:
-            answer = await tracker.fleet_key()
-        except NotFoundError:
-            answer = f"{tracker.address} runs an earlier version of strew, where no token is enough"
+        answer = await tracker.fleet_key()
         _lent[settings.token, *settings.at] = clocks.monotonic_s() + LENT_S, answer
     return answer
 

@@ -216,10 +216,7 @@ async def _hand_in_withdrawal(
 ) -> Publication:
     """Withdraw a name with a record signed here."""
     name, now_s = parse_name(present.reference), clocks.unix_s()
-    try:
-        draft = await process.withdraw(name, draft=True)
-    except UsageError:  # version 0.1 lacks this route, but accepts such a record
-        draft = await process.draft(name, present.artifact)
+    draft = await process.withdraw(name, draft=True)
     if (draft.reference, draft.artifact) != (present.reference, present.artifact):
         raise IntegrityError(f"{process.address} returned a record for another name than {name}")
     version = version_to_sign(draft, present, signatory, now_s)

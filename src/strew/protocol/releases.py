@@ -57,12 +57,11 @@ _POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII
 ReleaseState = Literal["running", "done", "failed"]
 """State of the hook that runs after an activation; `done` if there is none."""
 
-HOOK_RUNS = "its hook runs"
-"""The reason why a machine with all chunks still reports `fetching`."""
+ITS_HOOK = "its hook "
+"""How a node's reason begins if it has the files, and its hook runs or has failed."""
 
-HOOK_FAILED = "its command "
-"""How the reason of a failed node begins if it has the files, and its hook has failed. Released
-trackers and hooks recognise such a reason by these words. Users see it `reworded`."""
+HOOK_RUNS = f"{ITS_HOOK}runs"
+"""The reason why a machine with all chunks still reports `fetching`."""
 
 
 class Position(NamedTuple):
@@ -113,8 +112,7 @@ class Pods(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """How a node installs versions, and which are active there. Release 0.1.0 does not report it:
-    it always installs at once.
+    """How a node installs versions, and which are active there.
 
     `replaced` are the last versions whose hook ended only after another version had taken their
     place. The history of their NAME takes the result from there.
@@ -166,11 +164,9 @@ def urgency_of(pods: Pods) -> tuple[bool, str, str]:
     return not pods.waiting, pods.reference or "", pods.artifact or ""
 
 
-def reworded(reason: str) -> str:
-    """A node's reason as users see it: `HOOK_FAILED` at its start becomes "its hook"."""
-    if reason.startswith(HOOK_FAILED):
-        return f"its hook {reason.removeprefix(HOOK_FAILED)}"
-    return reason
+def is_about_hook(reason: str) -> bool:
+    """Whether a node's reason says that it has the files, and its hook runs or has failed."""
+    return reason.startswith(ITS_HOOK)
 
 
 def number_of(peer: PeerId) -> int:

@@ -60,7 +60,7 @@ class BoardCopy:
         for number, fields in change.machines:
             row = self._row(number)
             for name, value in fields.items():
-                if name in _KINDS:  # a newer tracker may send more fields
+                if name in _KINDS:  # the others, such as its id, cannot change
                     setattr(row, name, _converted(name, value))
         for number, start, text in change.cells:
             self._paint(self._row(number), start, text)

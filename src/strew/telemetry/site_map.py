@@ -40,7 +40,7 @@ STRETCHED_ZONE: Final = (
 """Cause and remedy for a zone that round trips contradict."""
 
 _LISTED: Final = msgspec.Meta(max_length=16)
-"""The length limit of a list of peers. It leaves room for later releases to report more."""
+"""The length limit of a list of peers."""
 
 
 class SiteLinks(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -83,7 +83,7 @@ def links_to_report(
 
 
 class SiteMember(NamedTuple):
-    """A machine. `links` is None for earlier releases. One that `follows` names is likely to stay,
+    """A machine. `links` is None if they are not known. One that `follows` names is likely to stay,
     unlike the node of a command."""
 
     id: PeerId

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from strew.protocol.releases import HOOK_FAILED, reworded
+from strew.protocol.releases import is_about_hook
 from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink, link_share
 from strew.telemetry.view import Cause, MachineState
 
@@ -191,8 +191,8 @@ def parted(reason: str) -> tuple[str, str]:
     """Split a machine's message into cause and remedy, which is in parentheses at the end. The
     output of a hook is left as it is."""
     text = reason.strip()
-    if text.startswith(HOOK_FAILED):
-        return reworded(text), ""
+    if is_about_hook(text):
+        return text, ""
     depth = 0
     for place in range(len(text) - 1, 0, -1):
         depth += (text[place] == ")") - (text[place] == "(")
@@ -203,7 +203,7 @@ def parted(reason: str) -> tuple[str, str]:
 
 
 def _for_disk(why: str) -> str:
-    """A remedy for messages of older versions, which contain none."""
+    """A remedy for the message of a paused machine that contains none."""
     is_full = any(word in why.lower() for word in ("no space", "quota", "bytes are free"))
     return "free some space on its disk" if is_full else "see its log, and check its disk"
 

@@ -16,7 +16,6 @@ from strew.client.push.local_input import ingested
 from strew.client.push.notice import UploadNotice
 from strew.client.push.upload import Uploaded, upload
 from strew.content.reference import Address, Name
-from strew.errors import NotFoundError
 from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.artifacts.test_holds import Stalling
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
@@ -101,13 +100,3 @@ async def test_a_long_verification_is_waited_for(
         out.progress().update.side_effect = lambda *_: origin.store.go_on.set()
         await pushed(origin, path, out)
         assert content(only_copy(origin)) == DATA
-
-
-@pytest.mark.slow
-async def test_an_older_origin_is_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path = write(tmp_path / "1/app", DATA)
-    async with serving(tmp_path / "serve") as origin:
-        await pushed(origin, path)
-        refusal = mock.AsyncMock(side_effect=NotFoundError("no such route"))
-        monkeypatch.setattr(transfers.TransferRequests, "verify", refusal)
-        assert await pushed(origin, path) == Uploaded()

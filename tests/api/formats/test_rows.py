@@ -123,15 +123,14 @@ def machine_version(machine: NodeReport) -> int:
 def test_a_machine_is_stuck_only_for_a_reason_of_the_wanted_version() -> None:
     machine = node(PEERS[0], "1.1")
     reports = [
-        replace(machine, trouble="disk full", troubles={artifact_id("1.2"): "disk full"}),
-        replace(machine, trouble="disk full", troubles={artifact_id("2.1"): "disk full"}),
-        replace(machine, trouble="disk full"),  # from a released tracker
-        replace(machine, trouble="its hook exited with code 1"),
+        replace(machine, troubles={artifact_id("1.2"): "disk full"}),
+        replace(machine, troubles={artifact_id("2.1"): "disk full"}),
+        replace(machine, troubles={artifact_id("1.2"): "its hook exited with code 1"}),
         replace(machine, deployment=None),
     ]
     rows = [NameRecords("app", ROLLOUT).row_of(report) for report in reports]
     assert {row.state for row in rows} == {"pending"}
-    assert [row.reason for row in rows] == ["disk full", "", "disk full", "", NOT_REPORTED]
+    assert [row.reason for row in rows] == ["disk full", "", "", NOT_REPORTED]
 
 
 def test_a_version_that_cannot_be_linked_has_failed_and_is_not_active() -> None:
@@ -149,7 +148,10 @@ def test_a_version_that_cannot_be_linked_has_failed_and_is_not_active() -> None:
         (node(PEERS[0], "2.0", wave="canary"), True),
         (node(PEERS[0], "2.0", "failed", wave="canary"), True),
         (replace(node(PEERS[0], "1.2", wave="canary"), away_s=9.0), True),
-        (replace(node(PEERS[0], "1.2", wave="canary"), trouble="disk full"), True),
+        (
+            replace(node(PEERS[0], "1.2", wave="canary"), troubles={artifact_id("2.0"): "full"}),
+            True,
+        ),
     ],
 )
 def test_a_partial_rollout_has_stopped_unless_a_machine_works_on_it(canary, is_stopped) -> None:

@@ -6,14 +6,13 @@ import asyncio
 import socket
 import threading
 from collections.abc import Iterator, Sequence
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import HTTPServer
 from pathlib import Path
 from socketserver import BaseRequestHandler
 
 import pytest
 
 from strew.cli.checks import network
-from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import CARD, open_bench
@@ -106,36 +105,6 @@ def test_another_fleets_key_is_said_to_be_that(fleet: Fleet) -> None:
     findings = doctor(fleet, *words, "--fleet-key", "ab" * 32)
     assert findings["fleet key"]["level"] == "failed"
     assert "reached" not in findings
-
-
-@pytest.mark.usefixtures("plain_http")
-def test_an_older_process_is_reported_as_unable(fleet: Fleet) -> None:
-    class Older(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.answer(200)
-
-        def do_POST(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
-            self.answer(404)
-
-        def answer(self, status: int) -> None:
-            self.send_response(status)
-            self.send_header("Content-Length", "0")
-            self.send_header(REPLAY_NONCE, "0" * 32)
-            self.end_headers()
-
-        def log_message(self, *_: object) -> None:
-            """Not on the test's output."""
-
-    server = HTTPServer(("127.0.0.1", 0), Older)
-    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-    thread.start()
-    address = f"127.0.0.1:{server.server_port}"
-    findings = doctor(fleet, "--listen", "127.0.0.1:0", "--join", address, "--data", "doctor.data")
-    server.shutdown()
-    thread.join()
-    server.server_close()
-    assert findings["reached"]["level"] == "warning" and "older" in findings["reached"]["detail"]
 
 
 def test_an_http_proxy_is_named_although_it_passes_the_health_check_on(fleet: Fleet) -> None:

@@ -124,12 +124,12 @@ def test_a_push_ends_when_its_name_means_something_else() -> None:
 
 
 def test_a_machine_whose_hook_failed_does_not_lack_the_files() -> None:
-    early = stuck(1, state="failed", reason="its command exited with code 1")
+    early = stuck(1, state="failed", reason="its hook exited with code 1")
     tracker = Tracker(early, Machine(2, layout="releases", command_error="no such unit"))
     done = tracker.run(*PUSH, "--wait")
     assert done.code == 8 and "2 of 2 machines failed to activate app:2" in done.err
     assert "not have it" not in done.err and "doctor" not in done.err
-    assert "its hook exited with code 1" in done.err and "its command" not in done.err
+    assert "its hook exited with code 1" in done.err
 
 
 def test_of_many_failed_machines_the_first_are_named() -> None:
@@ -285,7 +285,6 @@ def with_canaries(monkeypatch: pytest.MonkeyPatch, first_s: float, second_s: flo
     """Two canaries that activate at these times, and a third machine. The wall clock is virtual."""
     first, second = {"wave": "a", "activates_s": first_s}, {"wave": "b", "activates_s": second_s}
     tracker, began_s = with_releases(first, second, {}), time.time()
-    tracker.keeps_history = True
 
     def now_s() -> float:
         return began_s + tracker.now_s
@@ -315,15 +314,11 @@ def test_an_interrupted_rollout_pauses_as_long_as_any_other(
     assert tracker.now_s == pytest.approx(700.0, abs=5.0)
 
 
-@pytest.mark.parametrize(
-    ("keeps_history", "interrupted"), [(True, "10s"), (False, "100s")], ids=["unseen", "not saved"]
-)
 def test_a_pause_begins_anew_if_it_is_not_known_when_its_wave_succeeded(
-    keeps_history: bool, interrupted: str, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     tracker = with_canaries(monkeypatch, 50.0, 0.0)
-    tracker.keeps_history = keeps_history
-    tracker.run(*TWO_PAUSES, "--deadline", interrupted)
+    tracker.run(*TWO_PAUSES, "--deadline", "10s")
     tracker.skip_to(200.0)
     assert tracker.run(*TWO_PAUSES).code == 0
     assert tracker.now_s == pytest.approx(800.0, abs=5.0)

@@ -18,7 +18,7 @@ from strew.client.fleet.waiting import (
 )
 from strew.client.push.expected_nodes import ExpectedNodes
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
-from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
+from strew.protocol.releases import HOOK_RUNS
 from strew.tracker.view.summaries import summary_of
 from tests.api.formats.test_releases import named
 from tests.api.formats.test_releases import node as machine
@@ -185,7 +185,7 @@ def test_the_expected_number_of_nodes_is_waited_for() -> None:
 
 
 def test_the_old_id_of_a_machine_does_not_replace_its_new_one() -> None:
-    """Older trackers list both."""
+    """A report may list both."""
     nodes = ExpectedNodes(NOW_S, NOW_S)
     nodes.update(report(node(1)), NOW_S)
     old = node(1, "failed", cause="ended")
@@ -221,7 +221,7 @@ def test_the_failure_of_an_earlier_push_does_not_count(layout: str, result: str)
     pushed, pointer = named("2", "2", 10), named("current", "2", 11)
     activation = WaveProgress(pointer, (), NOW_S, WAIT_FOR_ALL, pushed=pushed)
     nodes = ExpectedNodes(NOW_S, NOW_S, activation=activation)
-    failed = report(node(1, "failed", reason=f"{HOOK_FAILED}: exit code 1", have_chunks=10))
+    failed = report(node(1, "failed", reason="its hook exited with code 1", have_chunks=10))
     earlier = machine(peer(1), "2", "failed", layout=layout)
     for now in (NOW_S, NOW_S + RETRY_S + 1.0):
         nodes.update(failed, now)

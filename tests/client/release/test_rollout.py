@@ -74,7 +74,6 @@ def test_what_is_no_share_is_refused(text: str) -> None:
 
 
 def test_a_machine_that_does_not_follow_the_name_is_not_counted() -> None:
-    """A released node reports the NAME if it has the same files under another one."""
     facts = {"size_bytes": 1, "chunk_count": 1, "published_s": 1.0, "name": "app"}
     record = Publication(reference="app:current", artifact=ARTIFACT, version=1, **facts)
     release = Release(name="app", tag="2", artifact=ARTIFACT, version=1)

@@ -79,27 +79,6 @@ def test_an_invalid_announce_is_refused(wrong: dict[str, object]) -> None:
         decode_announce(msgspec.json.encode({**GOOD, **wrong}))
 
 
-def test_invalid_entries_of_a_response_are_dropped() -> None:
-    """Older trackers accept any text in announces."""
-    good = Handout(
-        lease_s=30.0,
-        interval_s=10.0,
-        seen=5,
-        peers={artifact_id("app"): (Peer(peer_id(2), "10.0.0.2", 7301, "r1"),)},
-        publications=(publication("app", 5),),
-        manifests={artifact_id("app"): b"\x00raw\xff"},
-    )
-    odd = Peer(peer_id(3), "10.0.0.3", 7301, "\x1b[2J")
-    more = msgspec.structs.replace(
-        good,
-        peers={artifact_id("app"): (odd, *good.peers[artifact_id("app")])},
-        publications=(*good.publications, publication("$(touch${IFS}pwned)", 6)),
-    )
-    assert decode_handout(encode(more)) == good
-    with pytest.raises(ProtocolError, match="lease_s"):
-        decode_handout(encode(more).replace(b'"lease_s":30.0', b'"lease_s":-1'))
-
-
 def test_invalid_names_of_a_list_are_dropped() -> None:
     decoder = msgspec.json.Decoder(list[Publication])
     names = [publication("app", 1), publication("x\x1b[31m", 2), publication("lib", 3)]

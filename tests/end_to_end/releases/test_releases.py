@@ -83,8 +83,8 @@ def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> N
         node["port"]: node["reason"] for node in status["nodes"] if node["state"] == "failed"
     }
     assert reasons == {
-        fleet.machines["bad"].port: "its command exited with code 3: no such unit",
-        fleet.machines["slow"].port: "its command took longer than 1 s",
+        fleet.machines["bad"].port: "its hook exited with code 3: no such unit",
+        fleet.machines["slow"].port: "its hook took longer than 1 s",
     }
     assert (fleet.machines["bad"].into / "app.txt").read_text() == "1", "the file stays"
     assert fleet.machines["bad"].api.metric("strew_commands_failed") == 1

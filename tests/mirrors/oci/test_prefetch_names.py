@@ -85,11 +85,6 @@ def test_all_spellings_of_a_zone_are_one_zone() -> None:
             assert follows(machine.patterns_for(1), str(group.name_for(APP)))
 
 
-def test_earlier_releases_find_the_pattern_that_they_know() -> None:
-    group = Group("eu/fra/rack7")
-    assert group.patterns_for(421)[-1] == f"{group}.node-0421:*"
-
-
 @pytest.mark.parametrize("group", [ODD_GROUP, Group("/".join(30 * "a"), ODD_GROUP.wave)])
 def test_gossip_keeps_the_patterns_of_a_mirror(group: Group) -> None:
     patterns = group.patterns_for(0)

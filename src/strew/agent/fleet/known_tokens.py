@@ -18,7 +18,7 @@ import msgspec
 from strew.agent.driver import Driver
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
-from strew.errors import NotFoundError, StrewError
+from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.node_tokens import ReadTokens, SharedKey, salt_of
@@ -82,11 +82,7 @@ class KnownTokens:
             while named - {self._versions.get(name)}:
                 await asyncio.sleep(random.uniform(0.0, spread_s))
                 named.clear()
-                try:
-                    readers = await tracker.readers()
-                except NotFoundError:  # a released version
-                    readers = ReadTokens()
-                await self._take(name, readers)
+                await self._take(name, await tracker.readers())
             del self._named[tracker]
         except StrewError as error:
             _log.info("cannot get read tokens", tracker=name, reason=error.message)

@@ -385,9 +385,8 @@ class Trackers:
             failures += 1
             try:
                 client = self.client(name)
-                stream = client.events(
-                    kinds=("publication",), last_event_id=last_id, readers=self._readers is not None
-                )
+                kinds = ("publication", READERS) if self._readers is not None else ("publication",)
+                stream = client.events(kinds=kinds, last_event_id=last_id)
                 async with contextlib.aclosing(stream) as events:
                     async for event in events:
                         if event.kind == "open":
@@ -442,11 +441,7 @@ class Trackers:
         if event.kind == "open":
             self._driver.tell(Nudge())
         elif event.kind == "publication":
-            try:
-                news = decoded(event.data, _event_decoder, "event of a tracker")
-            except ProtocolError as error:  # an older tracker's may have an odd name
-                _log.debug("publication ignored", reason=error.message)
-                return
+            news = decoded(event.data, _event_decoder, "event of a tracker")
             published = news.publication
             self._on_published(published)
             is_here = self._swarms.is_announced(published.artifact)

@@ -49,8 +49,8 @@ from strew.logs import Logger
 from strew.protocol.messages import StateChanged, swarm_key_of
 from strew.protocol.publication import ArtifactText, Publication, reason_text
 from strew.protocol.releases import (
-    HOOK_FAILED,
     HOOK_RUNS,
+    ITS_HOOK,
     RELEASES_MAX,
     REPLACED_MAX,
     Deleted,
@@ -60,7 +60,6 @@ from strew.protocol.releases import (
     Release,
     ReleaseState,
     is_pointer,
-    reworded,
 )
 from strew.protocol.tags import Meaning
 from strew.settings.hook import SHELL, Hook, hook_for
@@ -93,7 +92,7 @@ STOP_CHECK_S = 0.05
 
 TAG_WITHIN_S = 3.0
 """How long a hook waits for the records that say which tag a pointer means. Lower: it may run with
-an earlier tag of the files, and then again; higher: rollbacks by released commands take longer."""
+an earlier tag of the files, and then again; higher: it starts later if no such record comes."""
 
 _POINTS_ELSEWHERE = re.compile(r"\s*(?:see|try|run|for more|hint:)\s", re.IGNORECASE)
 """Lines with which programs end after the cause, such as systemctl's "See system logs"."""
@@ -291,7 +290,7 @@ class Hooks:
             if not (ended.version and ended.name):
                 self._ended[place] = _for_record(ended, installed.pushed)
             state: ReleaseState = "failed" if ended.problem else "done"
-            self._report(place, installed, state, reworded(_failure_text(ended)), urgent=urgent)
+            self._report(place, installed, state, _failure_text(ended), urgent=urgent)
             if ended.problem:
                 self._tell(record, "failed", _failure_text(ended))
             else:
@@ -405,7 +404,7 @@ class Hooks:
                     self._ended[place] = ended
                 self._started.pop(place, None)
                 state: ReleaseState = "failed" if ended.problem else "done"
-                self._note_result(_release(due, state, reworded(_failure_text(ended))))
+                self._note_result(_release(due, state, _failure_text(ended)))
                 await in_thread(self._save_end)
                 self._metrics.hook_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
@@ -521,7 +520,7 @@ class Hooks:
     def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
         """Report the result of a hook."""
         if ended.problem:
-            self._report(place, installed, "failed", reworded(_failure_text(ended)))
+            self._report(place, installed, "failed", _failure_text(ended))
             self._tell(installed.record, "failed", _failure_text(ended))
             return
         self.on_success(installed.name.name, installed.artifact)
@@ -712,7 +711,7 @@ def _failure_text(ended: Ended) -> str:
     """The result of a hook in one line."""
     if not ended.problem:
         return ended.line
-    return HOOK_FAILED + ended.problem + (f": {ended.line}" if ended.line else "")
+    return ITS_HOOK + ended.problem + (f": {ended.line}" if ended.line else "")
 
 
 def _gist(lines: list[str], *, has_failed: bool) -> str:

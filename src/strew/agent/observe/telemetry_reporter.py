@@ -30,8 +30,7 @@ NEXT_MAX_S: Final = 300.0
 """Limits of the interval that a tracker may set."""
 
 RETRY: Final = Backoff(1.0, 60.0)
-"""Waits after a report that failed, doubled each time. An older tracker without telemetry is
-asked once a minute."""
+"""Waits after a report that failed, doubled each time."""
 
 SPREAD_RATIO: Final = 0.25
 """Jitter of the report of an ended transfer, as a share of the interval: a large fleet ends all at

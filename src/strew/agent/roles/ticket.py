@@ -37,8 +37,7 @@ def ticket_core(
 def ticket_network(
     core: Core, storage: Storage, confinement: Confinement, seeds: tuple[Address, ...] = ()
 ) -> Network:
-    """Build the network of a ticket's node. It prefers IPv4, because most machines have that, and
-    those with older versions have nothing else."""
+    """Build the network of a ticket's node. It prefers IPv4, because most machines have that."""
     return Network(core, storage, core.gossiping(seeds, prefers_ipv4=True), confinement=confinement)
 
 

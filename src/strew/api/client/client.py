@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import ssl
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import accumulate
@@ -98,7 +98,6 @@ from strew.api.formats.values import (
     VerificationReport,
 )
 from strew.content.digest import ArtifactId, artifact_id_of
-from strew.content.listing import Span
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.content.reference import Address, Name
 from strew.discovery.announce.address import dialable_handout
@@ -196,8 +195,7 @@ class NodeClient(Connection):
         return self._decode(body, TelemetryWanted)
 
     async def readers(self) -> ReadTokens:
-        """The tracker's read tokens, for its nodes. NotFoundError from a version without this
-        route."""
+        """The tracker's read tokens, for its nodes."""
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
         async with self._answer(
             "POST", "/api/v1/readers", self._node, b"", timeout, "application/octet-stream"
@@ -234,7 +232,7 @@ class NodeClient(Connection):
         )
 
     async def probe(self, request: ProbeRequest) -> ProbeReport:
-        """Have the node probe this machine. NotFoundError from a version without this route."""
+        """Have the node probe this machine."""
         body = await self._exchange(
             "POST", "/api/v1/probe", self._node, data=msgspec.json.encode(request)
         )
@@ -246,11 +244,9 @@ class NodeClient(Connection):
         kinds: tuple[str, ...] = (),
         artifact: str = "",
         last_event_id: str = "",
-        readers: bool = False,
     ) -> AsyncGenerator[FeedEvent, None]:
         """The tracker's events until the connection ends, which is always an UnavailableError. With
-        `artifact` those of boards and swarms are of that one alone. For `readers` see
-        strew.api.server.events.READERS.
+        `artifact` those of boards and swarms are of that one alone.
 
         The first is `open`: only then is nothing missed any more, so announce after it. To go on
         after a break, pass the last event's id; unless `open` then says `resumed`, something may
@@ -262,7 +258,7 @@ class NodeClient(Connection):
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=CONNECT_WITHIN_S, sock_read=STREAM_SILENCE_S
         )
-        query = {"kinds": ",".join(kinds), "artifact": artifact, "readers": "1" if readers else ""}
+        query = {"kinds": ",".join(kinds), "artifact": artifact}
         query_text = "&".join(f"{name}={value}" for name, value in query.items() if value)
         path = "/api/v1/events" + (f"?{query_text}" if query_text else "")
         async with (
@@ -282,22 +278,18 @@ class NodeClient(Connection):
         return await self._get_json(f"/api/v1/nodes{query}", list[NodeReport])
 
     async def away(self, *, returning: bool = False) -> list[NodeReport]:
-        """Machines that follow names and are away; none from a version that does not know them.
-        With `returning`, also those that have not reconnected to a tracker that has just
-        started."""
+        """Machines that follow names and are away. With `returning`, also those that have not
+        reconnected to a tracker that has just started."""
         query = f"&{RETURNING}=1" if returning else ""
-        reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1{query}", list[NodeReport])
-        return [report for report in reports if report.away_s]
+        return await self._get_json(f"/api/v1/nodes?{AWAY}=1{query}", list[NodeReport])
 
     async def releases(self, *, with_pushed: bool = False) -> list[ReleaseReport]:
-        """The active versions, wave by wave; `with_pushed`, also of NAMEs that were only pushed.
-        NotFoundError from a version without this route."""
+        """The active versions by wave; `with_pushed`, also of NAMEs that were only pushed."""
         query = f"?{ALL_NAMES}=1" if with_pushed else ""
         return await self._get_json(f"/api/v1/releases{query}", list[ReleaseReport])
 
     async def release_rows(self, name: str) -> list[ReleaseRow]:
-        """The first rows of a NAME, failures first. NotFoundError or ProtocolError from a version
-        without rows."""
+        """The first rows of a NAME, failures first."""
         path = f"/api/v1/releases?{AS_ROWS}=1&{OF_NAME}={name}"
         return (await self._get_json(path, ReleaseRows)).rows
 
@@ -305,8 +297,8 @@ class NodeClient(Connection):
         self, name: str, *, held: bool = False, deciding: bool = False
     ) -> HistoryReport:
         """The history of a NAME. Only with `held` are versions without a tag looked for among the
-        stored artifacts. NotFoundError from a version without this route. For a caller that is
-        `deciding`, CutOffError."""
+        stored artifacts. Raises DeniedError for a token that is limited to some tags, and
+        CutOffError for a caller that is `deciding` at a tracker that is cut off."""
         flags = [f"{flag}=1" for flag, is_set in ((HELD, held), (DECIDING, deciding)) if is_set]
         query = f"?{'&'.join(flags)}" if flags else ""
         return await self._get_json(f"/api/v1/histories/{name}{query}", HistoryReport)
@@ -328,7 +320,7 @@ class NodeClient(Connection):
         return await self._get_json("/api/v1/gossip/nodes", list[NodeReport])
 
     async def departures(self) -> Departures:
-        """The machines that are gone on purpose. Raises NotFoundError at a released version."""
+        """The machines that are gone on purpose."""
         return await self._get_json("/api/v1/departures", Departures)
 
     async def share_rows(self, message: bytes, within_s: float) -> bytes:
@@ -341,12 +333,6 @@ class NodeClient(Connection):
             content_type="application/octet-stream",
             within_s=within_s,
         )
-
-    async def remembers_away(self) -> bool:
-        """Whether an empty result of `away` means that no machine is away. A version that does not
-        know such machines answers with the living ones, and it is one of those itself."""
-        reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1", list[NodeReport])
-        return all(report.away_s for report in reports)
 
     async def node(self, only: ArtifactId | None = None) -> NodeSnapshot:
         """The present state of the node. It may be limited to what concerns `only` one artifact."""
@@ -495,8 +481,7 @@ class NodeClient(Connection):
         unpacking: Unpacking | None = None,
     ) -> dict[int, bytes]:
         """The first of these chunks and perhaps further ones, not verified. With `unpacking`, one
-        that is too short is a record. UnavailableError while the node lacks the first;
-        NotFoundError also from a version that only serves files."""
+        that is too short is a record. Raises UnavailableError while the node lacks the first."""
         first, *further = indexes
         query: list[tuple[str, object]] = [(CHUNK, first), *((FURTHER, index) for index in further)]
         if unpacking is not None:
@@ -504,7 +489,11 @@ class NodeClient(Connection):
             query += [(name, value) for name, value in fields if value != ""]
         path = f"{_file_path(manifest.id, '', read_token)}&{urlencode(query, safe=':')}"
         lengths = [manifest.length(index) for index in indexes]
-        body, headers = await self._content(path, {}, sum(lengths))
+        timeout = timeout_of(CHUNK_WITHIN_S, CHUNK_SILENCE_S)
+        async with self._answer(
+            "GET", path, {}, None, timeout, "application/octet-stream"
+        ) as answer:
+            body, headers = await self._body(answer, sum(lengths)), answer.headers
         if unpacking is not None and LENGTHS in headers:
             lengths = self._decode(f"[{headers[LENGTHS]}]".encode(), list[int])
         return {
@@ -512,23 +501,6 @@ class NodeClient(Connection):
             for index, length, end in zip(indexes, lengths, accumulate(lengths), strict=False)
             if end <= len(body) or index == first
         }
-
-    async def span(self, manifest: Manifest, span: Span, read_token: str) -> bytes:
-        """A piece of one file, not verified."""
-        path = _file_path(manifest.id, manifest.entries[span.entry_index].path, read_token)
-        last = span.offset_bytes + span.length_bytes - 1
-        headers = {str(hdrs.RANGE): f"bytes={span.offset_bytes}-{last}"}
-        return (await self._content(path, headers, span.length_bytes))[0]
-
-    async def _content(
-        self, path: str, headers: dict[str, str], size_bytes: int
-    ) -> tuple[bytes, Mapping[str, str]]:
-        """The body and the headers of an answer."""
-        timeout = timeout_of(CHUNK_WITHIN_S, CHUNK_SILENCE_S)
-        async with self._answer(
-            "GET", path, headers, None, timeout, "application/octet-stream"
-        ) as answer:
-            return await self._body(answer, size_bytes), answer.headers
 
     async def place(self, artifact: ArtifactId, path: str, read_token: str) -> tuple[str, str]:
         """Where a node of this machine says that it has a file, and its proof; see PLACE.
@@ -566,7 +538,7 @@ class NodeClient(Connection):
         return await self._get_json("/api/v1/gossip/names", list[Publication])
 
     async def access_records(self) -> list[Publication]:
-        """The records that take access away. A released version answers as to `gossip_names`."""
+        """The records that take access away."""
         return await self._get_json(f"/api/v1/gossip/names?{ACCESS}=1", list[Publication])
 
     async def conflicts(self) -> list[Publication]:
@@ -584,8 +556,7 @@ class NodeClient(Connection):
         return record
 
     async def check(self, name: Name, request: CheckRequest) -> CheckReport:
-        """Whether a push under this name will be accepted. DeniedError, DiskError; NotFoundError,
-        ProtocolError or UsageError from a version without this route."""
+        """Whether a push under this name will be accepted. Raises DeniedError or DiskError."""
         path = f"/api/v1/names/{name.name}/{name.tag}"
         body = await self._exchange(
             "POST", path, self._publisher, data=msgspec.json.encode(request)
@@ -594,7 +565,7 @@ class NodeClient(Connection):
 
     async def give_notice(self, name: Name, request: NoticeRequest) -> Publication:
         """Have machines download an artifact while it is uploaded to the process, or read by it.
-        DeniedError; NotFoundError if it is not, and from a version without this route."""
+        Raises DeniedError, and NotFoundError if it is neither."""
         path = f"/api/v1/notices/{name.name}/{name.tag}"
         body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
@@ -602,8 +573,7 @@ class NodeClient(Connection):
     async def set_priority(
         self, artifact: ArtifactId, name: Name, request: PriorityRequest
     ) -> None:
-        """Say whether an artifact of this name yields to other traffic, and is packed.
-        NotFoundError, ProtocolError or UsageError from a version without this route."""
+        """Say whether an artifact of this name yields to other traffic, and is packed."""
         path = f"/api/v1/priorities/{artifact}?name={quote(str(name))}"
         body = msgspec.json.encode(request)
         await self._exchange("PUT", path, self._publisher, data=body)
@@ -679,8 +649,7 @@ class NodeClient(Connection):
         return self._decode(body, TransferReport)
 
     async def verify(self, artifact: ArtifactId, name: Name) -> VerificationReport:
-        """Have the node hash its copy of an artifact that is about to get this name. NotFoundError,
-        ProtocolError or UsageError from a version without this route."""
+        """Have the node hash its copy of an artifact that is about to get this name."""
         path = f"/api/v1/verifications/{artifact}?name={quote(str(name))}"
         body = await self._exchange("PUT", path, self._publisher, data=b"")
         return self._decode(body, VerificationReport)
@@ -717,14 +686,8 @@ class NodeClient(Connection):
     # --- tokens ----------------------------------------------------------------------------------
 
     async def access(self) -> AccessReport:
-        """Who can get in. Raises NotFoundError at a released version."""
-        try:
-            return await self._get_json("/api/v1/access", AccessReport)
-        except NotFoundError:
-            raise NotFoundError(
-                f"{self.address} runs a version of strew that cannot list who can get in",
-                hint="upgrade it, or use 'strew status' and 'strew token ls'",
-            ) from None
+        """Who can get in."""
+        return await self._get_json("/api/v1/access", AccessReport)
 
     async def tokens(self) -> list[TokenReport]:
         """All tokens of that process, oldest first."""
@@ -777,8 +740,7 @@ class NodeClient(Connection):
         return self._decode(body, StateReport)
 
     async def fleet_key(self) -> FleetKey | str:
-        """The fleet key for this client's token, or the reason why the token gets none.
-        NotFoundError from a released version."""
+        """The fleet key for this client's token, or the reason why the token gets none."""
         timeout = timeout_of(ANSWER_WITHIN_S, None)
         async with self._answer(
             "GET", "/api/v1/fleet-key", self._token, None, timeout, "application/json"

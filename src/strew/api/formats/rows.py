@@ -26,18 +26,17 @@ from strew.protocol.prefetches import DELETED
 from strew.protocol.publication import PeerText, Publication, ReferenceText, is_withdrawn
 from strew.protocol.releases import (
     CURRENT,
-    HOOK_FAILED,
     RELEASES_MAX,
     Deployment,
     Position,
     Release,
     ReleaseState,
     applies,
+    is_about_hook,
     is_active_name,
     is_pointer,
     is_previous,
     number_of,
-    reworded,
 )
 from strew.protocol.tags import Tags, tag_in
 from strew.telemetry.steps import ROWS, Steps
@@ -45,7 +44,7 @@ from strew.telemetry.steps import ROWS, Steps
 RowState = Literal["done", "running", "failed", "pending"]
 
 NOT_REPORTED: Final = "it does not report which version is active"
-"""The reason of a machine that runs release 0.1.0, or has never answered."""
+"""The reason of a machine that is known only by gossip, and has never answered."""
 
 ROWS_MAX: Final = 5000
 """Rows in one answer: about 3 MB."""
@@ -251,7 +250,7 @@ class NameRecords:
 
     def _active_tag(self, release: Release | None, wanted: Publication, wanted_tag: str) -> str:
         """The tag of the active version. A machine that has acted on the wanted record has its tag,
-        although a released node reports the oldest one with these files."""
+        even if it has yet to learn which tag that record means."""
         if release is None:
             return ""
         has_tag = not is_pointer(f"{self.name}:{release.tag}")
@@ -310,10 +309,10 @@ class _Machine:
         return "failed", release.line or "its hook failed"
 
     def _obstacle(self, wanted: Publication) -> str:
-        """Why a version is not there. Released trackers only report a machine's first trouble."""
+        """Why a version is not there."""
         node = self.node
-        reason = node.troubles.get(wanted.artifact, "") if node.troubles else node.trouble
-        if reason.startswith(reworded(HOOK_FAILED)):
+        reason = node.troubles.get(wanted.artifact, "")
+        if is_about_hook(reason):
             return ""  # the hook of another version or NAME
         return reason or ("" if node.deployment is not None else NOT_REPORTED)
 
@@ -321,7 +320,7 @@ class _Machine:
 def troubles_of(downloads: Iterable[tuple[str, str, str]]) -> dict[str, str]:
     """NodeReport.troubles, from the artifact, the state and the reason of each download."""
     return {
-        artifact: reworded(reason) or state
+        artifact: reason or state
         for artifact, state, reason in downloads
         if state in ("failed", "paused") and reason != DELETED
     }
@@ -415,7 +414,7 @@ class _FollowedNames:
             for r in (*deployment.releases, *deployment.failures)
         ]
         return (
-            (node.follows, node.away_s > 0.0, node.trouble, *node.troubles.items()),
+            (node.follows, node.away_s > 0.0, *node.troubles.items()),
             (deployment.layout, deployment.wave, deployment.deleted, len(deployment.releases)),
             bisect_left(self._shares, number_of(node.id)),
             *releases,

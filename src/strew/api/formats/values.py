@@ -1,7 +1,7 @@
 """The JSON bodies and query parameters of the HTTP API, shared by server and client.
 
-Reports are read leniently: one odd name from an older version must not make all of a listing
-unreadable. Programs that show their texts to people remove control characters.
+Reports are read leniently: one odd name must not make all of a listing unreadable. Programs that
+show their texts to people remove control characters.
 """
 
 from typing import Annotated, Any, Final, Literal, NamedTuple
@@ -109,13 +109,13 @@ that is being downloaded, which is then requested first."""
 
 FURTHER: Final = "and"
 """With CHUNK, up to FURTHER_MAX times: the answer goes on with these chunks, and ends before the
-first one that is not here. Released versions send none of them."""
+first one that is not here."""
 
 FURTHER_MAX: Final = 16
 
 PACK, BASE, BASE_TOKEN = "pack", "base", "base_token"
 """With CHUNK: the fields of `Unpacking`. GET a manifest: the caller takes it packed, also against
-that of the base (strew.packing.manifests). Released versions ignore them."""
+that of the base (strew.packing.manifests)."""
 
 LENGTHS: Final = "Strew-Lengths"
 """The header of an answer with records: the length of each of its parts. A part that is shorter
@@ -266,17 +266,15 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     """The signed record in which the history was saved last."""
     changes: tuple[NameChange, ...] = ()
     """Who has changed what, the oldest first."""
-    state: Count | None = None
-    """What a change gives as `replaces`, so that it is refused if the NAME has changed since. An
-    earlier release does not check that."""
+    state: Count
+    """What a change gives as `replaces`, so that it is refused if the NAME has changed since."""
     returning_s: float = 0.0
     """For this time, machines that may know later changes can still return to a tracker that has
     just started."""
     is_behind: bool = False
     """Whether the process has just started, and none of the NAME's machines has returned, or one
     runs a version that came after all that the process knows, or has yet to say what it runs."""
-    tags: TagReport | None = None
-    """An earlier release saves no tags."""
+    tags: TagReport
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -373,8 +371,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str = ""
     """Why a download there has failed or is paused."""
     troubles: dict[str, str] = {}
-    """The reason for each artifact whose download has failed or is paused. Released versions do not
-    report it."""
+    """The reason for each artifact whose download has failed or is paused."""
     away_s: float = 0.0
     """For how long the node has been away; 0 for a living node."""
     site: str = ""
@@ -588,7 +585,7 @@ class FetchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
     """A transfer of another process. `stage` as the agent's `transfer.Stage`; `code` and
     `reason` say why it is `paused` or `failed`; `saved_bytes` is the part of `fetched_bytes` that
-    packing kept off the links. Earlier releases count both only when all of it is there."""
+    packing kept off the links."""
 
     artifact: ArtifactId
     stage: str

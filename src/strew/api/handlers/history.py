@@ -212,7 +212,7 @@ class HistoryHandlers:
                 handed_in = PublishRequest(record.artifact, record=record)
                 return json_response(await self._publisher.publish(reference, handed_in, note))
             old = self._gate.names().find(SavedHistory, name_of(reference))
-            # the text is signed as it came: a later version may set flags that this one ignores
+            # the text is signed as it came, so that the command finds what it has saved
             as_given = Unknown(reference, asked.text)
             saved = await self._publisher.withdraw(as_given, note, draft=asked.draft)
         if isinstance(new := decode(saved), SavedHistory) and not asked.draft:

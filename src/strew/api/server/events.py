@@ -58,8 +58,7 @@ BoardChange; both are sent at most four times a second for each artifact, and on
 subscribers."""
 
 READERS: Final = "readers"
-"""The kind of ReadersChanged. Nodes ask for it with a parameter of this name, because released
-trackers refuse unknown `kinds`."""
+"""The kind of ReadersChanged. Only nodes need it, so it is sent only if `kinds` names it."""
 
 
 class Opened(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -423,10 +422,8 @@ try for 15 minutes."""
 async def stream(
     feed: EventFeed, request: web.Request, may_read: MayRead | None = None
 ) -> web.StreamResponse:
-    """Answer GET /api/v1/events. Query: `kinds`, `artifact`, `readers`; header: Last-Event-ID."""
+    """Answer GET /api/v1/events. Query: `kinds`, `artifact`; header: Last-Event-ID."""
     kinds = kinds_of(request)
-    if READERS in request.query:
-        kinds |= {READERS}
     artifact = parse_artifact_id(request.query["artifact"]) if "artifact" in request.query else ""
     after_id = _event_id_of(request.headers.get("Last-Event-ID", ""))
     if feed.full:
@@ -458,11 +455,11 @@ async def stream(
 
 
 def kinds_of(request: web.Request) -> frozenset[str]:
-    """The kinds of events that are asked for; all without the parameter. Raises UsageError."""
+    """The kinds of events that are asked for; KINDS without the parameter. Raises UsageError."""
     if (text := request.query.get("kinds")) is None:
         return KINDS
     kinds = frozenset(filter(None, text.split(",")))
-    if not kinds or not kinds <= KINDS:
+    if not kinds or not kinds <= KINDS | {READERS}:
         raise UsageError(
             f"kinds={ascii(text[:100])[1:-1]}: unknown kind",
             hint=f"one of {', '.join(sorted(KINDS))}",

@@ -513,7 +513,7 @@ class Gate:
 
     def _admit_to_files(self, row: Route, request: web.Request) -> None:
         """Refuse a request for files unless the caller may read the artifact. A token to read opens
-        files only if it has a scope: those of release 0.1.0 do not."""
+        files only if it has a scope."""
         artifact = parse_artifact_id(request.match_info["id"])
         bearer = bearer_of(request.headers.get(hdrs.AUTHORIZATION, ""))
         # addresses are written down in many places: no token that may do more is taken from one

@@ -29,7 +29,7 @@ from strew.client.access import Access
 from strew.client.connection import connected_to
 from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
-from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError
+from strew.errors import DeniedError, ProtocolError, StrewError
 from strew.fleet_key import FleetKey
 from strew.net.sockets.hosts import announced_hosts, first_host
 from strew.net.sockets.listening import datagram_socket, stream_sockets
@@ -120,10 +120,6 @@ async def _findings(
                 *(await _hidden(settings, address, report) or _reached(address, report, listener)),
                 await _path(address, client),
             ], report
-    except NotFoundError:
-        remedy = "update it, so that it can test connections to this machine"
-        detail = f"{address} is an older version and cannot test connections to this machine"
-        return [Finding("reached", "warning", detail, remedy)], None
     except DeniedError as error:
         remedy = error.hint or "use the fleet's key"
         return [Finding("fleet key", "failed", error.message, remedy)], None

@@ -15,7 +15,7 @@ from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import counted, one_line
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import LIVES_THERE, OWN_FOLDER
-from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.errors import ConfigurationError, DeniedError, StrewError
 from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
@@ -153,8 +153,6 @@ async def _check_transfer(settings: Settings, address: Address) -> list[Finding]
         return [
             Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
         ]
-    except NotFoundError:
-        return [Finding(CHECK, "ok", f"{address} is a tracker only and stores no artifacts")]
     except DeniedError as error:
         return [
             Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")

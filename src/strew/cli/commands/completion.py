@@ -190,7 +190,7 @@ def _names_by_key(settings: Settings) -> list[str]:
 
 
 def _negotiated_names(settings: Settings) -> list[str]:
-    """The names of a released tracker, or a locked one, with the client that is slow to load."""
+    """The names for a token, or of a locked tracker, with the client that is slow to load."""
     import asyncio
 
     from strew.client.connection import connected

@@ -29,7 +29,6 @@ from strew.errors import (
     ConfigurationError,
     DeniedError,
     NotFoundError,
-    ProtocolError,
     StrewError,
     UnavailableError,
     UsageError,
@@ -115,7 +114,7 @@ async def evict(
     settings, admin = found.settings, admin_token(found)
     address = settings.at[0]
     async with connected_by_token(settings, address, admin) as client:
-        is_locked = settings.profile == "strict" or await _is_locked(client)
+        is_locked = settings.profile == "strict" or (await client.state()).state == "locked"
         if is_locked and settings.tls_cert is None:
             named = await _find(client, node, out, is_user=user, is_off=off)
             if id_of(admin) in named.peers:
@@ -225,13 +224,6 @@ def _certified(settings: Settings, name: str, *, is_user: bool) -> str:
     return peers[0]
 
 
-async def _is_locked(client: NodeClient) -> bool:
-    try:
-        return (await client.state()).state == "locked"
-    except NotFoundError:  # a released version
-        return False
-
-
 class _Choice(NamedTuple):
     """The flags that say what ends with the named machine or token."""
 
@@ -256,9 +248,7 @@ async def _find(
     can claim any host name, and NotFoundError."""
     nodes = [*await client.nodes(deployments=True), *await client.away(returning=True)]
     nodes += with_addresses(nodes, client.address)  # as `strew status` prints them
-    enrolled: list[EnrolledMachine] = []
-    with contextlib.suppress(NotFoundError):  # a released version
-        enrolled = (await client.access()).machines
+    enrolled = (await client.access()).machines
     listed = {str(node.id): label_of(node) for node in nodes if is_called(node, text)}
     others = {each.id: machine_label(each) for each in enrolled if _is_called(each, text)}
     machines = {} if is_user else listed or others
@@ -297,7 +287,7 @@ async def _evict_peers(
     requests = [
         EvictionRequest(peer=peer, name=shown[:64], alone=choice.alone) for peer in named.peers
     ]
-    previews = await _previews(client, requests, choice)
+    previews = [await client.evict(replace(request, dry_run=True)) for request in requests]
     if named.is_bare and not choice.force and any(preview.unknown for preview in previews):
         raise NotFoundError(
             f"no machine has enrolled as {shown}, and no token has that id",
@@ -329,30 +319,6 @@ async def _evict_peers(
     await _print_what_remains(client, shown, named, reports, out)
     if choice.dry_run:
         out.note("nothing has changed")
-
-
-async def _previews(
-    client: NodeClient, requests: Sequence[EvictionRequest], choice: _Choice
-) -> list[EvictionReport]:
-    """What each request would do. A released version cannot tell, which gives an empty list.
-    Raises ProtocolError if the flags need a newer one."""
-    try:
-        return [await client.evict(replace(request, dry_run=True)) for request in requests]
-    except ProtocolError as error:
-        if "unknown field" not in error.message:
-            raise
-    if choice.alone or choice.dry_run:
-        raise ProtocolError(
-            f"{client.address} runs an older strew, which has neither --alone nor --dry-run",
-            hint="upgrade it",
-        )
-    peers = {request.peer for request in requests}
-    if any(token.role == "join" and token.id in peers for token in await client.tokens()):
-        raise UsageError(
-            f"that is a join token, and {client.address} runs an older strew",
-            hint="use 'strew token revoke', and evict its machines one by one",
-        )
-    return []
 
 
 async def _carry_out(
@@ -393,10 +359,6 @@ async def _print_what_remains(
     revoked = list(dict.fromkeys(token_id for report in reports for token_id in report.revoked))
     machines = [machine for report in reports for machine in report.machines]
     kept = [token for report in reports for token in report.kept if token.id not in revoked]
-    if unnamed := [
-        token_id for report in reports if not report.ending for token_id in report.revoked
-    ]:
-        out.line(f"  these tokens are revoked, as it could come back: {', '.join(unnamed)}")
     for token in kept:
         back = f", so {shown} could come back with it under a new id" if machines else ""
         out.line(one_line(f"{token_label(token)} stays valid{back}"))

@@ -54,13 +54,7 @@ async def forget(
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}
         for peer, node in retired.items():
             record = envelope_of(Forgetting(peer), 1, 0.0)  # the process adds the incarnation
-            try:
-                await withdraw(process, record, settings, signatory)
-            except NotFoundError:
-                raise NotFoundError(
-                    f"{process.address} runs an older strew, which cannot forget machines",
-                    hint="upgrade it",
-                ) from None
+            await withdraw(process, record, settings, signatory)
             out.line(f"{label_of(node)} is forgotten")
     out.result(forgotten=away_facts(list(retired.values())))
 

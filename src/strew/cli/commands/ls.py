@@ -58,8 +58,7 @@ async def ls(
 
 
 def _row(reference: str, entry: Publication | ArtifactReport, since_s: float) -> tuple[str, ...]:
-    """A line of the table. A terminal gets a shortened id. Processes of version 0.1 do not report
-    when an upload began."""
+    """A line of the table. A terminal gets a shortened id. `since_s` is 0 if it is unknown."""
     artifact = short_id(entry.artifact) if sys.stdout.isatty() else entry.artifact
     return (
         reference,

@@ -122,7 +122,7 @@ async def _present(process: NodeClient, name: Name, *, again: bool) -> Publicati
         return await process.resolve(name)
     except NotFoundError as unknown:
         if again:
-            with contextlib.suppress(NotFoundError, UsageError):  # version 0.1 lacks this route
+            with contextlib.suppress(NotFoundError):
                 return await process.withdraw(name, draft=True)
         raise unknown from None
 

@@ -2,7 +2,6 @@
 
 import shlex
 import stat
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
@@ -111,7 +110,7 @@ async def show(
         manifest = Manifest.parse(await tracker.manifest(found.artifact))
         signatures = await stored_signatures(tracker, found.artifact)
         change = await _change_behind(tracker, found.publication)
-        is_locked = url and await _is_locked(settings, tracker)
+        is_locked = url and (await tracker.state()).state == "locked"
         token = await _files_token(Access.of(settings, wanted), found, tracker) if url else ""
         addresses = _addresses(manifest, tracker.address, token, is_locked) if url else []
     trusting = display_trust(settings, key)
@@ -216,12 +215,6 @@ def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> No
         (_mode(entry), format_size(entry.size_bytes), _path(entry)) for entry in manifest.entries
     ]
     out.lines(table([("MODE", "SIZE", "PATH"), *rows], right=("SIZE",)))
-
-
-async def _is_locked(settings: Settings, tracker: NodeClient) -> bool:
-    with suppress(NotFoundError):  # a released version
-        return (await tracker.state()).state == "locked"
-    return settings.profile == "strict"
 
 
 def _print_addresses(

@@ -44,7 +44,6 @@ from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
-from strew.protocol.releases import reworded
 from strew.settings.quantity import format_duration, format_rate, format_size
 from strew.telemetry.site_map import NOT_SHARING, STRETCHED_ZONE
 from strew.telemetry.traffic import link_rates
@@ -204,7 +203,7 @@ def _versions(nodes: list[NodeReport]) -> list[str]:
     for version in older:
         named = ", ".join(_host_name(node) for node in machines[version][:VERSIONS_NAMED_MAX])
         more = ", ..." if len(machines[version]) > VERSIONS_NAMED_MAX else ""
-        shown = version or "0.1.0 or unknown"
+        shown = version or "unknown"
         parts.append(f"{shown} on {len(machines[version])} ({named}{more})")
     return ["", f"versions: {one_line('; '.join(parts))}"]
 
@@ -380,7 +379,7 @@ def _swarm(
 
 def _row(node: SwarmNode, chunk_count: int, machine: MachineRow | None) -> tuple[str, ...]:
     share = node.have_chunks / chunk_count if chunk_count else float(node.state == "seeding")
-    why = reworded(node.reason)
+    why = node.reason
     state: str = "origin" if node.origin and node.state != "failed" else node.state
     if machine is not None and machine.cause:
         why = f"{word_of(machine)}: {reason_of(machine)}"

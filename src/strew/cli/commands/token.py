@@ -31,8 +31,6 @@ from strew.client.machine.key_lookup import fleet_key
 from strew.errors import (
     ConfigurationError,
     DeniedError,
-    NotFoundError,
-    ProtocolError,
     StrewError,
     UsageError,
     quoted,
@@ -109,21 +107,15 @@ async def new(
     life_s = read_flag("--for", life, parse_duration, None)
     if life_s == 0.0:
         raise UsageError("--for must be greater than 0", hint="for example 24h")
-    scope = scope and parse_scope(scope)  # a released tracker blames a long one on the versions
+    scope = scope and parse_scope(scope)
     check_name(name)
     check_uses(role, uses)
     found = await at_one(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
-        try:
-            created = await client.make(
-                role, scope, life_s, uses, name, tracker=tracker, ephemeral=ephemeral
-            )
-        except ProtocolError as error:
-            if "unknown field" not in error.message:
-                raise
-            hint = "it runs an older strew: upgrade it, or give only --role, --scope and --for"
-            raise ProtocolError(error.message, hint=hint) from None
+        created = await client.make(
+            role, scope, life_s, uses, name, tracker=tracker, ephemeral=ephemeral
+        )
     out.line(created.token)
     lasts = format_duration((created.expires_s or 0.0) - created.made_s)
     scoped = f"{role} {created.scope}" if created.scope else role
@@ -176,8 +168,6 @@ async def _is_locked(settings: Settings, out: Output) -> bool:
     try:
         async with asyncio.timeout(ASK_WITHIN_S), connected(settings) as client:
             return (await client.state()).state == "locked"
-    except NotFoundError:  # a released version
-        return False
     except TimeoutError:
         reason = "no process has answered"
     except StrewError as error:

@@ -141,7 +141,7 @@ async def join_as_tracker(found: Configuration) -> None:
         await copy_secrets(settings)
     except StrewError as error:
         if isinstance(error, NotFoundError) and not can_sign:
-            hint = "upgrade that tracker first; one with a database needs the same --state instead"
+            hint = "name a tracker there; one with a database needs the same --state instead"
             raise NotFoundError("no tracker of --join shares its secrets", hint=hint) from None
         if not can_sign and has_lost and isinstance(error, UnavailableError):
             raise UnavailableError(

@@ -41,7 +41,7 @@ from strew.client.fleet.addresses import label_of
 from strew.client.fleet.board_stream import fetch_board, follow_board
 from strew.client.output.text import clean, counted, one_line, travelled
 from strew.content.digest import ArtifactId
-from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
+from strew.errors import StrewError
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.protocol import ChunkSource
 from strew.telemetry.view import MachineRow, TransferSummary
@@ -134,9 +134,6 @@ class TransfersScreen(Screen[None]):
         head = self.query_one("#head", Static)
         try:
             self._found = await self._client.transfers()
-        except (NotFoundError, ProtocolError, UsageError):
-            head.update("this process cannot list transfers; give one: strew top REF")
-            return
         except StrewError as error:
             head.update(Text(one_line(error.message), "red"))
             return

@@ -28,7 +28,7 @@ def time_left(left_s: float) -> str:
 
 
 def remedy_for(what: str) -> str:
-    """What to do about an expiry or a quota of this kind; a later release may know more kinds."""
+    """What to do about an expiry or a quota of this kind."""
     return _REMEDIES.get(what, "see docs/reference/lifetimes.md")
 
 

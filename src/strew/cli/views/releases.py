@@ -85,7 +85,7 @@ def _waves(releases: Iterable[ReleaseReport]) -> list[str]:
 
 
 def _change(release: ReleaseReport) -> str:
-    """The last change of a release, with its time and author; empty from a released tracker."""
+    """The last change of a release, with its time and author; empty if none is known."""
     if not release.changed:
         return ""
     at_s, by = int(release.changed_s), release.changed_by

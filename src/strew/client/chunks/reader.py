@@ -506,7 +506,7 @@ async def files_token_at(found: Found, process: NodeClient) -> str:
     raise DeniedError(
         f"this token does not open the files of {found.shown}",
         hint="that needs role read with a scope, or a new token with role publish: 'strew token "
-        "new --role read --scope PATTERN' makes one; if it is such a token, upgrade the tracker",
+        "new --role read --scope PATTERN' makes one",
     )
 
 

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import Unpacking
 from strew.content.manifest import Manifest
-from strew.errors import NotFoundError
 
 CONNECTIONS_MAX = 12
 """A node takes 16 from one address (strew.net.ports.clients), and others may need some of them."""
@@ -71,9 +70,6 @@ class ChunkRequests:
         indexes = [each.index for each in (first, *further)]
         try:
             chunks = await node.chunks(manifest, indexes, token, first.unpacking)
-        except NotFoundError:  # earlier releases only serve files
-            spans = manifest.spans(first.index)
-            return b"".join([await node.span(manifest, span, token) for span in spans])
         finally:
             answer.set_result(chunks)
         return chunks[first.index]

@@ -1,7 +1,7 @@
 """Client for the board of a transfer: fetches it, then follows its changes.
 
-Older trackers, and nodes that keep no board of the transfer, only have a report of the swarm. That
-is polled every second and converted to a board."""
+A process that keeps no board of the transfer only has a report of the swarm. That is polled every
+second and converted to a board."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -15,7 +15,6 @@ from strew.api.formats.values import SwarmNode, SwarmReport
 from strew.client.fleet.waiting import FAILOVER, NO_ANSWER, retrying
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError
-from strew.protocol.releases import reworded
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.series import Rates
 from strew.telemetry.view import BoardChange, BoardView, MachineRow, Totals
@@ -174,7 +173,7 @@ def _row(node: SwarmNode, zone_index: int) -> MachineRow:
         done_s=node.done_s,
         silent_s=node.heard_s,
         cause="paused" if node.state == "paused" else "failed" if node.state == "failed" else "",
-        why=reworded(node.reason),
+        why=node.reason,
         remedy="",
         received_bytes=node.received_bytes,
         received_origin_bytes=node.received_origin_bytes,

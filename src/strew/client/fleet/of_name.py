@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.discovery.announce.patterns import follower_of, name_of
-from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS, reworded
+from strew.protocol.releases import is_about_hook
 
 
 async def report_for(
@@ -44,7 +44,7 @@ async def with_failed_hooks(report: SwarmReport, client: NodeClient) -> SwarmRep
     if not unexplained:
         return report
     reasons = {
-        machine.id: as_reported(release.line)
+        machine.id: release.line
         for machine in await client.nodes(deployments=True)
         if machine.id in unexplained and machine.deployment is not None
         for release in (*machine.deployment.failures, *machine.deployment.releases)
@@ -67,14 +67,9 @@ def seeding(node: SwarmNode) -> SwarmNode:
     return replace(node, state="seeding", reason="", cause="", why="", remedy="")
 
 
-def as_reported(reason: str) -> str:
-    """The reason of a row in the words of a transfer's report."""
-    return reason.replace(reworded(HOOK_FAILED), HOOK_FAILED, 1)
-
-
 def is_in_hook(node: SwarmNode) -> bool:
     """Whether a machine has the files, and a hook runs or has failed."""
-    return node.reason == HOOK_RUNS or node.reason.startswith(HOOK_FAILED)
+    return is_about_hook(node.reason)
 
 
 def _is_for_others(machine: NodeReport, name: str, artifact: str) -> bool:

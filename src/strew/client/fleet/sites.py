@@ -88,7 +88,7 @@ async def ask_for_sites(client: NodeClient, machines: int) -> list[NodeReport]:
     """Have a process ask the members that do not announce to it for their links, if it has a link
     to another site itself. Returns all nodes, or none if they were not asked."""
     if machines <= ASKED_MAX:
-        with suppress(StrewError):  # a tracker without a node, or a token that may not ask
+        with suppress(StrewError):  # a token that may not ask
             links = (await client.node()).site_links
             if links is not None and links.far:
                 return await client.nodes(deployments=True)

@@ -18,7 +18,6 @@ from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
 from strew.client.fleet.board_stream import fetch_board
 from strew.client.fleet.of_name import (
-    as_reported,
     is_in_hook,
     report_for,
     seeding,
@@ -29,7 +28,7 @@ from strew.client.fleet.volumes import volume_facts
 from strew.content.image import Image, is_image_address, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
 from strew.discovery.announce.patterns import name_of
-from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
+from strew.errors import DeniedError, NotFoundError, StrewError
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_name_of
 from strew.protocol.publication import Publication
@@ -81,7 +80,7 @@ class FleetStatus(msgspec.Struct, frozen=True):
     transfers: list[TransferSummary]
     releases: list[ReleaseReport]
     protection: StateReport | None = None
-    """The state of the fleet's protection; None from a released version."""
+    """The state of the fleet's protection; None if the token may not ask."""
     nodes_in_clear: list[NodeReport] = []
     silent: list[NodeReport] = []
     """The members of a locked fleet that gossip, but neither announce here nor answer."""
@@ -169,7 +168,7 @@ async def transfer_status(
     if is_shared and not trackerless:
         report = replace(report, summary=replace(report.summary, away=len(away)))
     nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
-    lost = [c for c in await _conflicts(client) if c.reference == found.reference]
+    lost = [c for c in await client.conflicts() if c.reference == found.reference]
     sites = watched.by_site()
     limited = await limited_sites(client, trackerless=trackerless) if sites else []
     failures = [
@@ -182,14 +181,10 @@ async def transfer_status(
 
 
 async def _rows(client: NodeClient, reference: str) -> list[ReleaseRow]:
-    """The rows of a version's NAME; none from older versions, which know the hooks of an artifact
-    only."""
+    """The rows of a version's NAME. An image and a bare id have none."""
     if not reference or is_image_name(reference):
         return []
-    try:
-        return await client.release_rows(name_of(reference))
-    except (NotFoundError, ProtocolError, UsageError):
-        return []
+    return await client.release_rows(name_of(reference))
 
 
 def _with_hooks(report: SwarmReport, rows: Iterable[ReleaseRow]) -> SwarmReport:
@@ -214,7 +209,7 @@ def _with_hook(node: SwarmNode, row: ReleaseRow) -> SwarmNode:
     if row.state == "done":
         return seeding(node) if is_in_hook(node) else node
     if row.state == "failed":
-        return replace(node, state="failed", reason=as_reported(row.reason), done_s=None)
+        return replace(node, state="failed", reason=row.reason, done_s=None)
     return replace(node, state="fetching", reason=HOOK_RUNS, done_s=None)
 
 
@@ -262,11 +257,10 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
         nodes = with_sites(nodes, await ask_for_sites(client, len(nodes)))
     away = [] if trackerless else await client.away()
     # first: for these the process asks its members, and learns which versions they have deleted
-    releases = [] if trackerless else await _releases(client)
-    transfers = [] if trackerless else await _transfers(client)
+    releases = [] if trackerless else await client.releases(with_pushed=True)
+    transfers = [] if trackerless else await client.transfers()
     protection = None
-    # a process that does not last, or a token that may not ask
-    with suppress(NotFoundError, UsageError, DeniedError):
+    with suppress(DeniedError):  # a token that may not ask
         protection = await client.state()
     silent: set[PeerId] = set()
     asked = await _asked(client, nodes) if protection is not None and not trackerless else {}
@@ -320,22 +314,6 @@ def _cause(row: MachineRow | None) -> dict[str, str]:
     return {"cause": row.cause, "why": row.why, "remedy": row.remedy}
 
 
-async def _transfers(client: NodeClient) -> list[TransferSummary]:
-    """Transfers, newest first; none from older versions."""
-    try:
-        return await client.transfers()
-    except (NotFoundError, ProtocolError, UsageError):  # the last two come from older versions
-        return []
-
-
-async def _releases(client: NodeClient) -> list[ReleaseReport]:
-    """Active versions; none from older versions of strew."""
-    try:
-        return await client.releases(with_pushed=True)
-    except (NotFoundError, ProtocolError, UsageError):
-        return []
-
-
 async def _found_by_gossip(client: NodeClient, wanted: Reference) -> Found:
     """Resolve a reference through gossip. Raises NotFoundError."""
     if not isinstance(wanted, Name | Link):
@@ -345,14 +323,6 @@ async def _found_by_gossip(client: NodeClient, wanted: Reference) -> Found:
         if publication.reference == name:
             return Found(publication.artifact, publication.reference, publication)
     raise NotFoundError(f"no node has reported {name}", hint="see 'strew ls'")
-
-
-async def _conflicts(client: NodeClient) -> list[Publication]:
-    """Names that were published twice at the same time; none from a tracker without a node."""
-    try:
-        return await client.conflicts()
-    except NotFoundError:
-        return []
 
 
 def _lag(node: SwarmNode) -> tuple[int, int, float]:

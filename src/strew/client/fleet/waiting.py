@@ -49,8 +49,8 @@ UPLOAD_S: Final = 30.0
 disk stays full."""
 
 RECONNECT_S: Final = 40.0
-"""How long to wait for a machine that is missing in the reports of a transfer. Older trackers drop
-nodes that disconnect; nodes try to reconnect every 30 s."""
+"""How long to wait for a machine that is missing in the reports of a transfer, as after a restart
+of the tracker. Nodes try to reconnect every 30 s."""
 
 START_S: Final = 60.0
 """How long to wait for a machine that does not begin to download or to activate, has no

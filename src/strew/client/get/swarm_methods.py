@@ -121,7 +121,7 @@ class SwarmMethod(DownloadMethod["Process"], frozen=True, kw_only=True):
 
         try:
             return await self.access.ask(asked, as_set)
-        except StrewError as error:  # a tracker without a node
+        except StrewError as error:
             return await as_set(error)
 
     async def wish(self, agent: Process, target: Place, show: Show) -> Wish:

@@ -109,7 +109,7 @@ async def _is_source(target: Path, method: TicketMethod) -> bool:
         async with access.clients() as clients:
             sharer = access.client_at(clients, access.settings.at[0])
             token = method.fleet.key.read_token(artifact)
-            with suppress(NotFoundError, DeniedError):  # it shares an address, or is older
+            with suppress(NotFoundError, DeniedError):  # it shares an address
                 header = await sharer.place_header(artifact, "", token, SOURCE_HEADER)
     try:
         source, stamp = json.decode(header, type=tuple[Identity, bytes]) if header else (None, b"")
@@ -163,7 +163,7 @@ async def _shared_folder(method: TicketMethod) -> str | None:
         return None
     async with access.clients() as clients:
         sharer = access.client_at(clients, access.settings.at[0])
-        # another machine and an older version answer with these errors
+        # a sharer on another machine answers with these errors
         with suppress(NotFoundError, DeniedError):
             file, proof = await sharer.place(artifact, path, access.key.read_token(artifact))
             with as_disk_errors("read", file), suppress(*_ELSEWHERE):

@@ -76,8 +76,8 @@ def _flags_of(settings: Settings, key: FleetKey, address: Address) -> dict[str, 
 
 
 def running_node(folder: Path) -> Configuration | None:
-    """The settings of the node that runs in a data folder. None if there is none, if it is of an
-    older version, or if it is another user's."""
+    """The settings of the node that runs in a data folder. None if there is none, if it is
+    another user's, or if its answer cannot be read."""
     try:
         name, _, secret = (folder / SOCKET_FILE).read_bytes().partition(b"\n")
         with socket.socket(socket.AF_UNIX) as connection:
@@ -90,5 +90,5 @@ def running_node(folder: Path) -> Configuration | None:
                 answer = stream.read(control.ANSWER_BYTES_MAX)
         flags = msgspec.json.decode(answer, type=dict[str, list[str]])
         return load(flags, environ={}, role="node")
-    except (OSError, KeyError, msgspec.DecodeError, StrewError):  # KeyError: a newer setting
+    except (OSError, KeyError, msgspec.DecodeError, StrewError):  # KeyError: an unknown key
         return None

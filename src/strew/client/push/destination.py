@@ -18,7 +18,7 @@ from strew.client.fleet.patience import until_answered
 from strew.client.output.listener import Listener
 from strew.content.paths import display_name
 from strew.content.reference import Name
-from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
+from strew.errors import DeniedError, StrewError
 from strew.limits.backoff import Backoff
 from strew.security.trust.signing import Signatory
 
@@ -102,11 +102,7 @@ async def check(
     CheckRequest. Raises DeniedError or UnavailableError."""
     keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
     request = CheckRequest(size_bytes, display_name(path.name), keys)
-    try:
-        return await client.check(name, request)
-    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
-        await client.node()
-        return CheckReport()
+    return await client.check(name, request)
 
 
 async def check_name(client: NodeClient, name: Name, signatory: Signatory | None) -> CheckReport:

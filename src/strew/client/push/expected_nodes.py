@@ -30,7 +30,7 @@ from strew.client.release.wave_progress import WaveMachine, WaveProgress
 from strew.client.release.waves import keeps_versions
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
-from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
+from strew.protocol.releases import HOOK_RUNS, is_about_hook
 from strew.telemetry.stragglers import DOCTOR, FAILED, INSTALLING, PORT_CLOSED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
@@ -163,7 +163,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if self.activation is not None:
             self.activation.retire((), stopped)
         for peer in filter(self.machines.__contains__, retired):
-            has_failed = self.machines[peer].node.reason.startswith(HOOK_FAILED)
+            reason = self.machines[peer].node.reason
+            has_failed = is_about_hook(reason) and reason != HOOK_RUNS
             if not (has_failed or (peer in rows and rows[peer].hook_state == "failed")):
                 self.retired += 1
                 self._drop(peer)
@@ -267,7 +268,7 @@ class ExpectedNodes(Roster[ExpectedNode]):
             expected.seems_failed = not expected.seems_done and self._has_failed(expected, now)
             if (machine := self._activating(expected)) is None:
                 expected.is_done, expected.has_failed = expected.seems_done, expected.seems_failed
-                expected.has_files = node.state == "failed" and node.reason.startswith(HOOK_FAILED)
+                expected.has_files = node.state == "failed" and is_about_hook(node.reason)
                 expected.why, expected.remedy = _cause(expected, now)
             else:
                 expected.is_done, expected.has_failed = machine.is_done, machine.has_failed

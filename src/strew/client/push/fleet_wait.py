@@ -130,7 +130,7 @@ class FleetWait:
             if activation is not None and nodes.activation is not None:
                 activation.rollout.warn_of_unknown(out)
                 facts = facts | {"activation": nodes.activation.facts()}
-            await self._goal.after_wait(nodes.total, has_failed=failure is not None)
+            await self._goal.after_wait(has_failed=failure is not None)
         noted = [machine for machine in nodes.machines.values() if machine.is_done and machine.why]
         timed = self._timed_nodes(report)
         done_s = sorted(node.done_s for node in timed if node.done_s is not None)
@@ -305,7 +305,7 @@ class FleetWait:
         listed = [node for node in report.nodes if node.follows or node.id in nodes.machines]
         self._updated_s = asked_s
         nodes.update(report, asked_s)
-        self._retirements.on_listed(client, listed)
+        self._retirements.on_listed(listed)
         silent = nodes.activation.silent if nodes.activation is not None else ()
         answering = [n for n in listed if n.cause not in SILENT and n.id not in silent]
         await self._retirements.update(client, answering, at_once=nodes.seems_over(asked_s))
@@ -392,7 +392,7 @@ async def _follow_events(
     client: NodeClient, artifact: ArtifactId, seems_over: asyncio.Event
 ) -> None:
     """Set the event when the tracker reports that all nodes seem to be done. Reconnects if the
-    tracker restarts; ends at once if the process sends no events."""
+    tracker restarts."""
     while True:
         with suppress(UnavailableError, ProtocolError):
             async with aclosing(client.events(kinds=("swarm",), artifact=artifact)) as events:

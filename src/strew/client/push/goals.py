@@ -42,8 +42,8 @@ class PushGoal(PushStep):
         """Ask for the report by which the downloads are judged."""
         return await tracker.swarm(artifact)
 
-    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
-        """Act on the end of a wait for this many machines, if the name still means the artifact."""
+    async def after_wait(self, *, has_failed: bool) -> None:
+        """Act on the end of a wait, if the name still means the artifact."""
 
     async def after_failure(self, artifact: ArtifactId) -> None:
         """Act on a wait that has not reached the goal, for whatever reason."""
@@ -110,7 +110,7 @@ class ActivationGoal(PushGoal):
         tag = record.reference.rpartition(":")[2] if is_active_name(record.reference) else CURRENT
         return WaveProgress(record, (), now, tolerance, tag=tag, pushed=pushed)
 
-    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
+    async def after_wait(self, *, has_failed: bool) -> None:
         """Save a failure in the history now: machines may be away when the next version comes."""
         to = self._to
         if has_failed:
@@ -152,14 +152,11 @@ class StagingGoal(PushGoal):
 
 class ImageGoal(PushGoal):
     """The mirrors fetch the layers of a container image. `second_name` is the user's own name for
-    the image. For `to_count` see strew.client.push.images.ImageName."""
+    the image."""
 
-    def __init__(
-        self, destination: PushDestination, second_name: Name | None, to_count: int
-    ) -> None:
+    def __init__(self, destination: PushDestination, second_name: Name | None) -> None:
         super().__init__(destination)
         self._second_name = second_name
-        self._to_count = to_count
 
     async def before_name(
         self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice
@@ -168,14 +165,6 @@ class ImageGoal(PushGoal):
         to, name = self._to, self._second_name
         if name is not None:
             await publish(tracker, name, delivered.artifact, delivered.raw, to.signatory, to.out)
-
-    async def after_wait(self, awaited: int, *, has_failed: bool) -> None:
-        """Warn if the tracker has overlooked mirrors."""
-        if awaited < self._to_count:
-            self._to.out.warn(
-                f"only {awaited} of {self._to_count} mirrors were waited for, and the others may "
-                "still fetch: a tracker of an earlier build does not count those in narrower zones"
-            )
 
     def note_summary(self, summary: str, traffic: str) -> None:
         """Give the summary without the traffic, which does not include the image's layers."""

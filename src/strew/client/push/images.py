@@ -2,10 +2,8 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import NamedTuple
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.values import NodeReport
 from strew.client.naming import own_signatory, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.waves import WaveRule
@@ -18,23 +16,13 @@ from strew.protocol.prefetches import (
     TAGS_KEPT,
     Group,
     is_image_name,
-    is_mirror_pattern,
     is_too_old,
 )
 from strew.protocol.publication import Publication
-from strew.protocol.zones import canonical
 from strew.settings.settings import Settings
 
 WITHDRAWN_MAX = 16
 """Old images that one push withdraws; the next one goes on."""
-
-
-class ImageName(NamedTuple):
-    """The name under which an image is pushed."""
-
-    name: Name
-    to_count: int
-    """How many mirrors fetch it, if a tracker of an earlier build would overlook some; else 0."""
 
 
 async def name_for(
@@ -43,7 +31,7 @@ async def name_for(
     zone: str,
     wave: WaveRule | None,
     out: Listener,
-) -> ImageName:
+) -> Name:
     """Choose the name that the mirrors of a zone and a wave follow. Warns if there are none: they
     may join later. A wave such as 10% is a share of the present mirrors. Raises UsageError if that
     share means no machine."""
@@ -56,26 +44,9 @@ async def name_for(
         if not (mirrors and wave.share.value):
             raise UsageError(f"--wave {wave.text} means no machine", hint="" if mirrors else nobody)
         name = Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
-    if missed := _missed_mirrors(nodes, zone, image):
-        out.warn(
-            f"mirrors of an earlier build know only their exact zone, so {missed} in {zone} will "
-            "not fetch the image: upgrade them, or push to their zones too"
-        )
-    elif not mirrors:
+    if not mirrors:
         out.warn(f"{nobody}; those that join later fetch the image")
-    meant = [node for node in mirrors if follows(node.follows, str(name))]
-    has_levels = zone and any(canonical(node.zone) != zone for node in meant)
-    return ImageName(name, len(meant) if has_levels else 0)
-
-
-def _missed_mirrors(nodes: Iterable[NodeReport], zone: str, image: Image) -> int:
-    """How many mirrors are in a zone, but do not take an image that is pushed to it."""
-    name = str(Group(zone).name_for(image))
-    return sum(
-        any(map(is_mirror_pattern, node.follows)) and not follows(node.follows, name)
-        for node in nodes
-        if f"{canonical(node.zone)}/".startswith(f"{zone}/")
-    )
+    return name
 
 
 def outdated(names: Iterable[Publication], pushed: Publication) -> list[Publication]:

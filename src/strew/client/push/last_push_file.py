@@ -4,8 +4,8 @@
     each later one      its new chunks, manifest, offset of each chunk in the file (8 bytes each),
                         number of chunks and length of the manifest (8 bytes each), `_END`
 
-So a small update reads and writes little. A released version of strew reads only the first version.
-Nothing is flushed or verified, because damage costs only some patches."""
+So a small update reads and writes little. Nothing is flushed or verified, because damage costs only
+some patches."""
 
 import contextlib
 import os

@@ -15,7 +15,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name
 from strew.discovery.announce.naming import next_version
-from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
+from strew.errors import NotFoundError, StrewError
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.notice import NOTICE_LIFE_S
@@ -44,7 +44,6 @@ class UploadNotice:
         priority: PriorityRequest = USUAL,
     ) -> None:
         self.name = name
-        self.is_priority_refused = False
         self._priority = priority
         self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None
@@ -71,10 +70,7 @@ class UploadNotice:
         if artifact in self._prioritised:
             return
         self._prioritised.add(artifact)
-        try:
-            await self.client.set_priority(artifact, self.name, self._priority)
-        except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
-            self.is_priority_refused = True
+        await self.client.set_priority(artifact, self.name, self._priority)
 
     async def before_sending(self, artifact: ArtifactId) -> None:
         """Send an unusual priority, which must be known before the first chunk. A push with the
@@ -83,8 +79,8 @@ class UploadNotice:
             await self.give_priority(artifact)
 
     async def give(self, manifest: Manifest) -> None:
-        """Send the notice; see NoticeRequest. If the process is an earlier release or refuses it,
-        machines wait for the name. Raises MovedError."""
+        """Send the notice; see NoticeRequest. If the process refuses it, machines wait for the
+        name. Raises MovedError."""
         await self.before_sending(manifest.id)
         self._sent_s = self._now()
         try:

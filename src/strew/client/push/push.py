@@ -97,9 +97,9 @@ async def _push_image(
     signatory = own_signatory(settings)
     connecting = _connected(request, settings, NodeClient.nodes, out, limit)
     async with connecting as (tracker, outage_policy):
-        name, to_count = await name_for(tracker, image, zone, wave, out)
+        name = await name_for(tracker, image, zone, wave, out)
         to = PushDestination(tracker, name, signatory, out, outage_policy)
-        source, goal = ImageSource(image, given, to, limit), ImageGoal(to, given, to_count)
+        source, goal = ImageSource(image, given, to, limit), ImageGoal(to, given)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(background=False, pack=settings.pack)
         pushing = Pushing(to, source, priority, (ending.step, goal))

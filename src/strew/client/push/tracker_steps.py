@@ -124,8 +124,6 @@ class Pushing:
             self._begun_s = self._begun_s or notice.given_s
         artifact, raw = delivered.artifact, delivered.raw
         await notice.before_sending(artifact)
-        if self._priority.background and notice.is_priority_refused:
-            to.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
         if self._pushed is not None:
             await keep_published(tracker, self._pushed.name.publication, raw, to.signatory)
         else:

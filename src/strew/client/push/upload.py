@@ -38,10 +38,8 @@ from strew.errors import (
     DiskError,
     IntegrityError,
     NotFoundError,
-    ProtocolError,
     StrewError,
     UnavailableError,
-    UsageError,
 )
 from strew.limits.backoff import Backoff
 from strew.net.sockets.paths import is_own_address
@@ -159,13 +157,10 @@ async def is_intact_at(
 ) -> bool:
     """Have the origin verify its copy, and hold it until it has the name. It would notice damage
     only when it sends a chunk, and by then the files of this push may be gone."""
-    try:
-        with contextlib.closing(out.progress()) as progress:
-            while (state := (await client.verify(artifact, name)).state) == "verifying":
-                row = TransferState(0, size_bytes, note=VERIFYING, stage="uploading")
-                progress.update(str(name), row)
-    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
-        return True
+    with contextlib.closing(out.progress()) as progress:
+        while (state := (await client.verify(artifact, name)).state) == "verifying":
+            row = TransferState(0, size_bytes, note=VERIFYING, stage="uploading")
+            progress.update(str(name), row)
     return state == "intact"
 
 
@@ -257,8 +252,7 @@ async def _stalled(client: NodeClient, report: TransferReport, port: int) -> Str
         if probe.tcp:
             return UnavailableError(
                 f"{origin} can connect to this machine, but downloads nothing from it",
-                hint="if an earlier push of the same files was interrupted, an older version of "
-                "strew may still wait for it: restart it there",
+                hint="see its log, and try again",
             )
         return UnavailableError(
             f"{origin} cannot connect to port {port} of this machine ({probe.reason}), and "

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -15,9 +14,8 @@ from strew.api.formats.values import HistoryReport, HistoryRequest, TagReport
 from strew.client.naming import until_accepted
 from strew.client.output.listener import Listener
 from strew.client.release.pointers import pointers_in
-from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import version_to_sign
-from strew.errors import DeniedError, NotFoundError, UnavailableError
+from strew.errors import DeniedError, UnavailableError
 from strew.protocol.current_history import history_of
 from strew.protocol.envelope import envelope_of, text_of
 from strew.protocol.history import Activation, History, SavedHistory
@@ -41,8 +39,9 @@ CHANGED_PAUSE_S: Final = 0.05
 
 class NameState(NamedTuple):
     """The history of a NAME as a command has read it. `number` is what a change that follows from
-    it `replaces`. Without one, the process checks nothing. `problem` says why only the pointers of
-    the NAME are known, if that is so. Without `tags`, versions are told apart by their files."""
+    it `replaces`. Without one, the process checks nothing. A token that is limited to some tags
+    may read only the pointers, as `problem` then says. It has no `tags`, so versions are told
+    apart by their files."""
 
     history: History
     number: int | None = None
@@ -70,8 +69,6 @@ async def read_history(client: NodeClient, name: str, out: Listener | None = Non
         else:
             report = await _caught_up(client, name, out, with_all=True)
         return NameState(report.history, report.state, tags=report.tags)
-    except NotFoundError:
-        problem = f"{client.address} is an earlier release, which keeps no history"
     except DeniedError as error:
         problem = error.message
     names = await client.names()
@@ -93,24 +90,20 @@ async def _caught_up(
     has_told = False
     while True:
         report = await client.history(name, held=with_all, deciding=True)
-        returning_s, active = report.returning_s if with_all else 0.0, report.history.active
-        if with_all and report.state is None and active is not None and not active.removed:
-            with contextlib.suppress(NotFoundError):  # an earlier release says it only here
-                returning_s = (await client.swarm(ArtifactId(active.artifact))).returning_s
-        if not (returning_s or report.is_behind):
+        if not (report.is_behind or (with_all and report.returning_s)):
             return report
         if not has_told:
-            out.note(returning_text(returning_s or report.returning_s))
+            out.note(returning_text(report.returning_s))
         has_told = True
         await asyncio.sleep(CATCHING_UP_PAUSE_S)
 
 
 async def read_changes(client: NodeClient, name: str) -> tuple[NameChange, ...]:
-    """Who has changed a NAME, the oldest change first. Nothing is known at an earlier release, or
-    with a token for some of its tags. Raises UnavailableError."""
+    """Who has changed a NAME, the oldest change first. A token for some of its tags learns
+    nothing. Raises UnavailableError."""
     try:
         return await client.changes(name)
-    except (NotFoundError, DeniedError):
+    except DeniedError:
         return ()
 
 
@@ -126,24 +119,22 @@ async def save_history(
 ) -> None:
     """Save the history of a NAME as it is now, with a change, which is made again if another
     command has saved it meanwhile. `next_build` is the artifact and the tag that the next pointer
-    will mean. A process of an earlier release saves nothing, or no tags. Raises
-    UnavailableError, and DeniedError if the change is `needed_for` something and is refused."""
+    will mean. Raises UnavailableError, and DeniedError if the change is `needed_for` something and
+    is refused."""
 
     async def attempt() -> None:
         report = await _caught_up(client, name, out)
         history = change(report.history)
-        if report.tags is not None:  # first, so that no activation is saved without its tag
-            kept = report.tags.to_keep
-            if next_build is not None:
-                kept = kept.with_next(*next_build, after=report.state or 0)
-            tags = SavedTags(name, (*history.marks(), *kept.marks), kept.after)
-            await _save(client, tags, report.tags.record, signatory)
+        kept = report.tags.to_keep
+        if next_build is not None:
+            kept = kept.with_next(*next_build, after=report.state)
+        tags = SavedTags(name, (*history.marks(), *kept.marks), kept.after)
+        # first, so that no activation is saved without its tag
+        await _save(client, tags, report.tags.record, signatory)
         await _save(client, SavedHistory(name, history), report.record, signatory)
 
     try:
         await until_accepted(attempt, out)
-    except NotFoundError:
-        return  # `read_history` says so when the history is needed
     except DeniedError as error:  # the token or key is limited to some tags
         if needed_for:
             raise DeniedError(

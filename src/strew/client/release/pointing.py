@@ -5,7 +5,6 @@ the same command, from any machine.
 """
 
 import contextlib
-from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -50,8 +49,7 @@ async def require_files(process: NodeClient, name: str, artifact: str, shown: st
 
 
 class Pointing:
-    """Points the names of a NAME to one version, which has the tag `version`. `on_previous` is
-    called when `previous` was published."""
+    """Points the names of a NAME to one version, which has the tag `version`."""
 
     def __init__(
         self,
@@ -59,7 +57,6 @@ class Pointing:
         settings: Settings,
         name: str,
         artifact: ArtifactId,
-        on_previous: Callable[[Listener], None],
         version: str = "",
     ) -> None:
         self.client = client
@@ -69,10 +66,9 @@ class Pointing:
         self._artifact = artifact
         self._named: dict[str, tuple[Publication, Address]] = {}
         """What was published here by tag, and at which tracker."""
-        self._on_previous = on_previous
         self._version = version
         self._saves_tags = True
-        """Whether the process saved tags when the history was last read."""
+        """False for a token that is limited to some tags, which may not read or save them."""
 
     @property
     def build(self) -> tuple[ArtifactId, str]:
@@ -175,10 +171,7 @@ class Pointing:
         return await self._point_all(known, out, state._replace(history=change(state.history)))
 
     async def save_activation(self, before: History, out: Listener) -> None:
-        """Save the history as it was `before` the version was activated, with that activation.
-
-        It is not saved first: the record has released nodes apply `keep`, and between `previous`
-        and `current` they would delete the version that is being activated."""
+        """Save the history as it was `before` the version was activated, with that activation."""
 
         def change(now: History) -> History:
             last = now.last
@@ -249,12 +242,7 @@ class Pointing:
         if state is None:
             state = (await self.state())._replace(number=None)
         await self._mark(CURRENT, known, state, out)
-        named = await self._point_all(known, out, state)
-        last = state.history.last
-        if last is not None and last.is_of(self._artifact) and not last.is_of(*self.build):
-            # a tracker of an earlier release could not tell this activation from the names
-            await self.save_activation(state.history, out)
-        return named
+        return await self._point_all(known, out, state)
 
     async def _point_all(self, known: Pointers, out: Listener, state: NameState) -> Publication:
         way = state.history.activating(self._artifact, 0, self.build[1]).rollback_target()
@@ -274,15 +262,14 @@ class Pointing:
         self, known: Pointers, way: Activation | None, replaces: int | None, out: Listener
     ) -> Publication | None:
         """Have `previous` name the version to which a rollback leads. That keeps its files on all
-        machines, also without a tag, and it is all that released versions know of the history.
-        Returns its present record if that cannot be replaced, and must be withdrawn."""
+        machines, also without a tag. Returns its present record if that cannot be replaced, and
+        must be withdrawn."""
         before = known.get(PREVIOUS)
         if way is not None:
             if before is not None and way.is_of(before.artifact):
                 return None
             try:
                 await self.publish(PREVIOUS, ArtifactId(way.artifact), replaces)
-                self._on_previous(out)
                 return None
             except (NotFoundError, UnavailableError) as error:
                 version = version_text(self._name, way)

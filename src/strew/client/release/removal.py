@@ -171,9 +171,7 @@ class Removal:
     async def _activate(self, version: Publication) -> None:
         name, artifact = name_of(version.reference), ArtifactId(version.artifact)
         await require_files(self._process, name, artifact, version.reference)
-        pointing = Pointing(
-            self._process, self._settings, name, artifact, lambda _: None, tag_in(version)
-        )
+        pointing = Pointing(self._process, self._settings, name, artifact, tag_in(version))
         self._put(await pointing.make_current(await pointing.pointers(), self._out))
         self._out.warn(f"activated {version.reference}, because later versions have failed")
 

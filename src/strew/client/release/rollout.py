@@ -34,7 +34,7 @@ from strew.limits.backoff import Backoff
 from strew.protocol.history import Activation
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
+from strew.protocol.releases import CURRENT, is_pointer
 from strew.settings.settings import Settings
 
 POLL_FIRST_S: Final = 0.01
@@ -42,7 +42,7 @@ POLL_S: Final = 0.25
 POLL_S_PER_NODE: Final = 0.002
 """Interval between two reports of the machines: 500 bytes for each."""
 
-UNKNOWN_LAYOUT: Final = "an older strew, or the machine cannot be asked"
+UNKNOWN_LAYOUT: Final = "the machine cannot be asked"
 """Why a machine's layout is unknown. One that only gossip knows is asked directly, which NAT
 prevents."""
 
@@ -53,7 +53,7 @@ class Rollout:
     def __init__(
         self, client: NodeClient, settings: Settings, name: str, artifact: ArtifactId, tag: str = ""
     ) -> None:
-        self.pointing = Pointing(client, settings, name, artifact, self._warn_of_previous, tag)
+        self.pointing = Pointing(client, settings, name, artifact, tag)
         self._name = name
         self._artifact = artifact
         self._progress: WaveProgress | None = None
@@ -108,7 +108,7 @@ class Rollout:
         `machines`: while those are listed, gossip may give up a busy one that seemed to be back."""
         try:
             report = await waiting.retrying(partial(self.client.history, self._name, held=True))
-        except (NotFoundError, DeniedError):  # an earlier release, or a token for some tags
+        except DeniedError:  # a token for some tags
             return False
         return report.returning_s > 0.0
 
@@ -117,7 +117,7 @@ class Rollout:
         nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
         followers = self.followers_among(nodes)
         self._others = [node for node in nodes if not self.reaches(node)]
-        self._retirements.on_listed(self.client, followers)
+        self._retirements.on_listed(followers)
         return followers
 
     def staying_on(self, left: Activation) -> list[NodeReport]:
@@ -145,18 +145,6 @@ class Rollout:
         if nodes := self._unknown:
             out.warn(
                 f"not waited for: {listed(nodes)} ({UNKNOWN_LAYOUT}; check there what is active)"
-            )
-
-    def _warn_of_previous(self, out: Listener) -> None:
-        """Name the followers that take `previous` for the newest version until `current` comes.
-        Only release 0.1.0 announces to a tracker without its layout."""
-        previous = f"{self._name}:{PREVIOUS}"
-        followers = (node for node in self._unknown if follows(node.follows, previous))
-        if old := [node for node in followers if node.lease_s > 0 and not node.deployment]:
-            out.warn(
-                f"nodes of release 0.1.0 may install {previous} for a moment: "
-                f"{listed(old)} (upgrade them, or start them with "
-                f"--follow {self._name}:{CURRENT} in place of their pattern)"
             )
 
     async def swarm(self, out: Listener) -> SwarmReport:
@@ -315,7 +303,7 @@ def _require_releases(nodes: Iterable[NodeReport], name: Name, otherwise: str) -
     labels = [label_of(n) + ("" if n.deployment else f" ({UNKNOWN_LAYOUT})") for n in at_once]
     remedy = "start them with --layout releases"
     if not all(node.deployment for node in at_once):
-        remedy = f"upgrade the older ones and {remedy}, name a tracker of the others with --at"
+        remedy = f"{remedy}, name a tracker of the unknown ones with --at"
     raise ConfigurationError(
         f"these machines would install {name} at once: {first_few(labels, NAMED_MAX)}",
         hint=f"{remedy}, or {otherwise}",

@@ -164,8 +164,7 @@ class WaveProgress(Roster[WaveMachine]):
         )
 
     def _is_meant(self, node: NodeReport) -> bool:
-        """Whether the activation is for a machine. Released nodes also report NAMEs that they do
-        not follow, if they have the same files under another name."""
+        """Whether the activation is for a machine."""
         return self._is_follower(node.follows) and is_in_wave(node, self._tag)
 
     def row_of(self, node: NodeReport) -> ReleaseRow | None:

@@ -80,8 +80,7 @@ def within_nat(
 ) -> Peer:
     """A peer that connects from the same address as the machine `asker`, with the address that it
     gives in gossip. Both are behind one NAT then, and reach each other only at such addresses. This
-    serves where no announced addresses are at hand, as for released versions. `zone` is that of
-    the asker."""
+    serves where no announced addresses are at hand. `zone` is that of the asker."""
     found = member(peer.id) if peer.host == asker and not is_loopback(asker) else None
     if found is None or is_loopback(found.host) or not is_dialable(found.host):
         return peer

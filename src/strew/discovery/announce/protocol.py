@@ -166,7 +166,7 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     plain_payload: bool = False
     """Whether the node exchanges chunks unencrypted with others that do."""
     addresses: Hosts = ()
-    """Where the node listens, the address towards the fleet first. Empty from released versions."""
+    """Where the node listens, the address towards the fleet first."""
     unreached: Hosts = ()
     """The nearby machines, if they are running and the node has a link to none of them."""
     distant: Hosts = ()
@@ -191,22 +191,17 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     leaving: bool = False
     host: HostText = ""
     deployment: Deployment | None = None
-    """How the node installs versions, and which are active. None from release 0.1.0, and from
-    processes that install nothing."""
+    """How the node installs versions, and which are active. None if the process installs none."""
     machine: MachineFacts | None = None
-    """Facts about the node's machine; None from release 0.1.0."""
+    """Facts about the node's machine. The state machine leaves them to the process that sends."""
     stream: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """Id of the node's event stream at this tracker (strew.api.server.events.Opened). While the
     stream is open, the tracker knows that the node is alive, and needs fewer announces."""
     site_links: SiteLinks | None = None
-    """Some of the node's near and far peers; None from releases that know no sites."""
+    """Some of the node's near and far peers."""
     rests: bool = False
     """Whether a sponsor watches over the node (strew.node.resting). It announces each change then,
     and needs few other announces."""
-
-
-_PEERS_LIMIT = msgspec.Meta(max_length=PEERS_MAX)
-_PUBLICATIONS_LIMIT = msgspec.Meta(max_length=PUBLICATIONS_MAX)
 
 
 class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -217,7 +212,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     If more are to come, the latest of each NAME among them are included, and come again later.
     `manifests` has their manifests, if small. `peers` has an entry for each wanted artifact and for
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
-    of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
+    of the node in the tracker's process and `date_s` its unix time.
     `readers` is the version of its read tokens (strew.security.access.node_tokens). For `nearby`
     see strew.discovery.announce.nearby. `has_other_host`: the announce has arrived at another
     address of the tracker than its node gives in gossip, as through a tunnel."""
@@ -225,8 +220,8 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     lease_s: Seconds
     interval_s: Seconds
     seen: Count
-    peers: dict[ArtifactText, Annotated[tuple[Peer, ...], _PEERS_LIMIT]] = {}
-    publications: Annotated[tuple[Publication, ...], _PUBLICATIONS_LIMIT] = ()
+    peers: dict[ArtifactText, Annotated[tuple[Peer, ...], msgspec.Meta(max_length=PEERS_MAX)]] = {}
+    publications: Annotated[tuple[Publication, ...], msgspec.Meta(max_length=PUBLICATIONS_MAX)] = ()
     manifests: dict[ArtifactText, bytes] = {}
     node: PeerText | None = None
     date_s: float = 0.0
@@ -235,20 +230,9 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     has_other_host: bool = False
 
 
-class _Lists(msgspec.Struct):
-    """The lists of a response, with undecoded entries."""
-
-    peers: dict[ArtifactText, Annotated[list[msgspec.Raw], _PEERS_LIMIT]] = {}
-    publications: Annotated[list[msgspec.Raw], _PUBLICATIONS_LIMIT] = []
-
-
 _encoder = msgspec.json.Encoder()
 _announce_decoder = msgspec.json.Decoder(Announce)
 _handout_decoder = msgspec.json.Decoder(Handout)
-_lists_decoder = msgspec.json.Decoder(_Lists)
-_parts_decoder = msgspec.json.Decoder(dict[str, msgspec.Raw])
-_peer_decoder = msgspec.json.Decoder(Peer)
-_publication_decoder = msgspec.json.Decoder(Publication)
 _entries_decoder = msgspec.json.Decoder(list[msgspec.Raw])
 
 _Message = TypeVar("_Message")
@@ -265,24 +249,8 @@ def decode_announce(body: bytes) -> Announce:
 
 
 def decode_handout(body: bytes) -> Handout:
-    """Decode a response. ProtocolError names the invalid field. Invalid peers and publications are
-    dropped and do not make the response invalid, because older trackers forward them unchecked."""
-    try:
-        return _handout_decoder.decode(body)
-    except msgspec.ValidationError:
-        lists = decoded(body, _lists_decoder, "handout")
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return decoded(body, _handout_decoder, "handout")
-    parts = decoded(body, _parts_decoder, "handout")
-    bare = {name: part for name, part in parts.items() if name not in _Lists.__struct_fields__}
-    return msgspec.structs.replace(
-        decoded(_encoder.encode(bare), _handout_decoder, "handout"),
-        peers={
-            artifact: tuple(parse_valid(peers, _peer_decoder.decode))
-            for artifact, peers in lists.peers.items()
-        },
-        publications=tuple(parse_valid(lists.publications, _publication_decoder.decode)),
-    )
+    """Decode a response. ProtocolError names the invalid field."""
+    return decoded(body, _handout_decoder, "handout")
 
 
 def decoded(body: bytes, decoder: msgspec.json.Decoder[_Message], what: str) -> _Message:

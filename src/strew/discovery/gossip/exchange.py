@@ -306,7 +306,7 @@ WANTED_MAX = ENTRIES_BYTES_MAX // (2 * DIGEST_BYTES)
 
 OFFER_BUCKET = BUCKETS
 """Bucket number under which a full table offers some members. No entry belongs to it. So the other
-node requests the members that it lacks and sends none, also if it runs an earlier version."""
+node requests the members that it lacks and sends none."""
 
 HELD_COMPARED_MAX = 16_384
 """Holdings whose digests are sent in one exchange: 128 kB. During a transfer some differ in each

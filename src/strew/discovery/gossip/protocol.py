@@ -104,7 +104,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     Only the member increases its `incarnation`: to the time in milliseconds when its process
     starts, and by one to refute a claim. `by` is the accuser of a SUSPECT or DEAD member; several
     accusers shorten a suspicion. `follows` are patterns of names. `nat` is the address at which
-    another site sees it, if that is a router's. Released versions do not pass that on."""
+    another site sees it, if that is a router's."""
 
     id: PeerText
     host: HostText

@@ -2,7 +2,7 @@
 
 A tracker sends each other one what has changed, and an empty message when nothing has. The receiver
 names a *session*, which ends when it has not heard the sender for a while or either has restarted.
-A new session begins with all rows. Nodes send nothing for this, so released ones have rows too.
+A new session begins with all rows. Nodes send nothing for this.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 The process that takes a push sets the artifact's `Priority`. A node passes a new one on over all
 its links, and repeats it before each `Join`, so that it reaches machines that come later. It is not
-part of the signed name, which earlier releases could then not verify. Members keep what they know
-in a file.
+part of the signed name, because it is needed during the upload. Members keep what they know in a
+file.
 """
 
 from __future__ import annotations

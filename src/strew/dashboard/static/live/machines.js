@@ -30,8 +30,7 @@ async function look() {
   try {
     const [here, gone] = await Promise.all([ask("nodes?deployments=1"), ask("nodes?away=1")]);
     known = new Map(here.map((node) => [node.id, described(node)]));
-    // an older process answers with the machines that are here
-    const left = gone.filter((node) => node.away_s > 0 && !known.has(node.id));
+    const left = gone.filter((node) => !known.has(node.id));
     away = new Map(left.map((node) => [node.id, described(node)]));
     sharing = new Map();
     for (const machine of [...known.values(), ...away.values()]) {

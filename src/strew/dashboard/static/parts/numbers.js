@@ -9,7 +9,7 @@ const RATIO_SHOWN = 0.005;
 export const ratio = (times) => (times >= RATIO_SHOWN ? format.times(times) : format.DASH);
 
 // Machines by what they do: [tone, count, word]. One that left during the transfer is in `failed` and
-// in `missing`, and away as well. Older processes do not send all numbers.
+// in `missing`, and away as well.
 export function machinesOf({ done, failed, missing = 0, paused = 0, away = 0, fetching = 0, waiting = 0 }) {
   return [
     ["good", done, "done"],

@@ -95,7 +95,7 @@ function Part({ swarm }) {
   return html`<section class="panel" aria-label=${swarm.reference || swarm.artifact}>
     <header><h2>${title} <${State} state=${swarm.state} origin=${swarm.origin} /></h2>
       <div class="note">${format.progress(share)} · ${chunks} · ↓ ${format.rate(rateIn(swarm))} · ↑ ${format.rate(rateOut(swarm))}</div></header>
-    ${swarm.reason && html`<p class="why">${swarm.reason.replace(/^its command /, "its hook ")}</p>`}
+    ${swarm.reason && html`<p class="why">${swarm.reason}</p>`}
     ${swarm.cells && html`<${PieceBar} cells=${swarm.cells} label=${chunks} />`}
     <div class="pair tight">
       <${Shares} title="Its downlink" shares=${swarm.down} text=${DOWN_TEXT} busy="receiving" />

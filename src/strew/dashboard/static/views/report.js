@@ -102,7 +102,7 @@ function Numbers({ report }) {
   </dl></section>`;
 }
 
-// Each cause has a fixed colour. Causes that only a newer process knows get the last one.
+// Each cause has a fixed colour. A cause that is not listed here gets the last one.
 const CAUSES = [
   "start",
   "first-copies",
