@@ -1,12 +1,10 @@
-"""Lists what others rely on in the strew that runs this: commands, settings, JSON, HTTP, metrics,
-messages, values of the chart, and the Python API.
+"""Lists what programs can rely on: commands, settings, JSON, HTTP, metrics, values of the chart,
+and the Python API. At a release, this records what its manual shows of them:
 
-    .venv/bin/python -m tests.released.listing > tests/released/0.2.0.txt
+    .venv/bin/python -m tests.released.listing > tests/released/0.4.0.txt
 
-With PYTHONPATH=FOLDER the strew in FOLDER is listed instead of the one installed, with the
-chart in FOLDER/../deploy. What can be seen
-from outside is asked of a small fleet; the rest is read from the modules that define it, so another
-layout of the source needs other code in `_declared` here, and no other list.
+What can be seen from outside is asked of a small fleet. The rest is read from the modules that
+define it.
 """
 
 import asyncio
@@ -22,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 from itertools import accumulate, chain
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 from unittest import mock
 
 import fsspec
@@ -33,13 +31,13 @@ import strew
 from strew import aio, errors
 from strew.cli import main
 from strew.cli.call import root_app
-from strew.discovery.gossip.protocol import ExchangeMessage, Message, Rumour
 from strew.fleet import FleetKey
-from strew.protocol import codec
 from strew.security.access.routes import ROUTES, Pass
-from strew.settings.keys import ANY_KEYS
+from strew.settings.keys import KEYS
 from strew.settings.setting import Setting, variable_for
 from tests.support.processes import Running, call, environment, until
+
+ROOT = Path(__file__).parents[2]
 
 Listing = dict[str, set[str]]
 """What there is, by its kind and name, and what each of them has."""
@@ -83,6 +81,29 @@ def everything(folder: Path) -> Listing:
     return dict(found)
 
 
+def documented(listing: Listing, root: Path = ROOT) -> Listing:
+    """Return a listing without the routes, settings, flags and variables that the manual in `root`
+    does not show. Each setting is also a flag, and each flag is also a variable."""
+    pages = [root / "README.md", root / "SECURITY.md", *root.glob("docs/**/*.md")]
+    manual = "\n".join(page.read_text() for page in pages)
+    words = set(re.findall(r"[\w-]+", manual))
+    words |= {f"--{key}" for key in re.findall(r"^\| `([a-z-]+)` \|", manual, re.MULTILINE)}
+    words |= {variable_for(word[2:]) for word in words if word.startswith("--")}
+
+    def is_shown(name: str) -> bool:
+        kind, _, what = name.partition(" ")
+        if what.startswith("/"):
+            path = re.escape(what).replace(r"\{\}", r"\S*")
+            return bool(re.search(rf"{path}(?![\w/])", manual))
+        return kind != "setting" or what in words
+
+    return {
+        name: {part for part in parts if part in words or not part.startswith(("--", "STREW_"))}
+        for name, parts in listing.items()
+        if is_shown(name)
+    }
+
+
 # --- what is declared -----------------------------------------------------------------------------
 
 
@@ -103,7 +124,7 @@ def _commands() -> Iterator[tuple[str, str]]:
 
 
 def _declared() -> Iterator[tuple[str, str]]:
-    for key, setting in ANY_KEYS.items():
+    for key, setting in KEYS.items():
         yield "variables", variable_for(key)
         # The default profile has two names, so its value is listed.
         default = setting.read(setting.default) if key == "profile" else setting.default
@@ -121,23 +142,13 @@ def _declared() -> Iterator[tuple[str, str]]:
         path = re.sub(r"\{[^}]*\}", "{}", route.path)
         admits = (route.admits,) if isinstance(route.admits, Pass) else route.admits
         yield f"{route.method} {path}", f"op={route.op}"
-        names = ("door" if role is Pass.MIRROR else role.name.lower() for role in admits)
-        yield from ((f"{route.method} {path}", name) for name in names)  # as they were released
+        yield from ((f"{route.method} {path}", role.name.lower()) for role in admits)
 
     for name in vars(FleetKey):
         if not name.startswith("_"):
             member = getattr(FleetKey, name)
             takes = inspect.signature(member).parameters if callable(member) else ()
             yield f"strew.fleet.FleetKey.{name}", " ".join(takes)
-
-    messages = {f"0x{number:02x}": kind for number, kind in codec._TYPES.items()}
-    for family, union in {"gossip": Message, "exchange": ExchangeMessage, "rumour": Rumour}.items():
-        kinds = get_args(union)
-        messages |= {f"{family} {kind.__struct_config__.tag}": kind for kind in kinds}
-    for number, kind in messages.items():
-        for place, field in enumerate(kind.__struct_encode_fields__):
-            yield f"message {number}", f"{place}:{field}"
-        yield f"message {number}", ""
 
 
 def _chart() -> Iterator[tuple[str, str]]:
@@ -150,7 +161,7 @@ def _chart() -> Iterator[tuple[str, str]]:
             yield "chart values", below
             yield from walk(inner, below)
 
-    file = Path(strew.__file__).parents[2] / "deploy/helm/strew/values.schema.json"
+    file = ROOT / "deploy/helm/strew/values.schema.json"
     whole = json.loads(file.read_text())
     yield from walk(whole, "")
 
@@ -340,7 +351,6 @@ token new --role publish --scope app:*
 token ls
 access
 token read
-encrypt
 lock --dry-run
 config
 config path
@@ -366,17 +376,20 @@ rm rel:2"""
 
 
 REMOVED = {
-    ("strew status --json", "result.nodes[].manifest_format"),
-    ("strew share", "--keep-owners"),
+    "strew encrypt": None,
+    "strew encrypt --json": None,
+    "strew share": {"--keep-owners"},
+    "strew status --json": {"result.nodes[].manifest_format"},
 }
-"""Fields of --json and hidden flags that were removed on purpose. The changelog names each."""
+"""What was removed on purpose; None stands for all of it. The changelog names each."""
 
 
 def promised(path: Path) -> Listing:
     """The listing of a release, without what was removed on purpose."""
-    listing = read(path.read_text())
     return {
-        name: {part for part in listing[name] if (name, part) not in REMOVED} for name in listing
+        name: parts - removed
+        for name, parts in read(path.read_text()).items()
+        if (removed := REMOVED.get(name, set())) is not None
     }
 
 
@@ -418,4 +431,4 @@ def _metrics(name: str, url: str, token: str) -> Iterator[tuple[str, str]]:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as home:
-        sys.stdout.write(write(everything(Path(home))))
+        sys.stdout.write(write(documented(everything(Path(home)))))

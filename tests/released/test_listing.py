@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from strew.settings.keys import ANY_KEYS
+from strew.settings.keys import KEYS
 from tests.docs.scripting import page
-from tests.released.listing import EMPTY, Listing, everything, promised, read, write
+from tests.released.listing import EMPTY, Listing, documented, everything, promised, read, write
 
 SCRIPTING = Path(__file__).parents[2] / "docs/scripting.md"
 
@@ -18,10 +18,6 @@ CHANGED_DEFAULTS = {
     "setting into": ("default=.", "default="),
 }
 """Defaults that were changed on purpose, from and to. The changelog names each."""
-
-SKIPPED_MESSAGES = ("message 0x19", "message 0x1c", "message 0x1d")
-"""The plans and reports of the earlier push. Released nodes exchange chunks with this version by
-request (tests/upgrade/test_mixed_fleet.py). These numbers must not get another meaning."""
 
 
 def limits(listing: Listing) -> dict[str, set[str]]:
@@ -60,9 +56,6 @@ def test_nothing_that_was_released_is_missing(path: Path, today: Listing) -> Non
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if old in released.get(name, ()):
             released[name] = released[name] - {old} | {new}
-    for name in SKIPPED_MESSAGES:
-        assert name not in today
-        del released[name]
     gone = missing(released, today)
     assert not gone, "\n".join(gone)
 
@@ -93,12 +86,27 @@ def test_the_fields_in_the_manual_are_printed(today: Listing) -> None:
 def test_a_setting_takes_every_value_it_took(path: Path) -> None:
     for key, values in limits(read(path.read_text())).items():
         for value in values:
-            ANY_KEYS[key].read(value)
+            KEYS[key].read(value)
 
 
 def test_a_list_that_was_written_is_read_as_it_was() -> None:
     listing = {"GET /x": {"open"}, "strew ls": {f"--flag-{n}" for n in range(30)}, "empty": set()}
     assert read(write(listing)) == listing
+
+
+def test_only_what_the_manual_shows_is_recorded(tmp_path: Path) -> None:
+    (tmp_path / "README.md").write_text("Give `--wait`, or ask `GET /api/v1/names/app/1.0`.")
+    (tmp_path / "SECURITY.md").write_text("| `keep-for` | time |")
+    shown = {
+        "strew push": {"--wait", "--keep-for", "ARGUMENT"},
+        "variables": {"STREW_WAIT", "STREW_KEEP_FOR"},
+        "setting keep-for": {"default=1d"},
+        "GET /api/v1/names/{}/{}": {"read"},
+    }
+    hidden = {"strew push": {"--hidden"}, "variables": {"STREW_HIDDEN"}}
+    listing = {name: parts | hidden.get(name, set()) for name, parts in shown.items()}
+    listing |= {"setting hidden": {"default="}, "POST /api/v1/announce": {"node"}}
+    assert documented(listing, tmp_path) == shown
 
 
 def test_what_is_missing_is_named() -> None:

@@ -1,4 +1,4 @@
-"""One story of released usage, which any version since 567ffc8b can run.
+"""One story of the manual's usage, which the last release and this version both run.
 
 The story judges nothing. It notes exit codes and files, and `test_usage.py` compares the notes of
 two versions. So it may only look at a disk once nothing there is about to change.
@@ -117,6 +117,7 @@ def release(story: Story) -> None:
     until(lambda: not (story.folder / "all/app/releases/bad").exists(), "app:bad to be deleted")
     story.note("a removed version", "all")
     story.stop("all")
+    story.step("push app unfollowed:1 --wait")
 
 
 def download(story: Story) -> None:
@@ -141,6 +142,8 @@ def download(story: Story) -> None:
     story.step("verify some/model --as model:2", called="verify of an edited file")
     story.step("get model:2 -o some/model", "some", called="get over an edited file")
     story.step("get model:missing -o some/missing")
+    story.write("empty", "")
+    story.step("push empty results:1")
 
 
 def copy(story: Story) -> None:
