@@ -18,6 +18,7 @@ from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
+from tests.agent.limits import change, check_a_new_limit
 from tests.end_to_end.transfers.reports import report_at
 from tests.security.trust.makers import ALICE
 from tests.support.machines import Fleet
@@ -32,10 +33,6 @@ LARGE = 4 << 20
 
 SETTLED_S = 10.0
 """After so long, nothing that an earlier event has caused is still to come."""
-
-
-def change(process: Process, **settings: Any) -> None:
-    process.apply(structs.replace(process.settings, **settings))
 
 
 def follows_seen_by(observer: Process, node: Process) -> tuple[str, ...] | None:
@@ -106,19 +103,7 @@ async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
 
 @pytest.mark.slow
 async def test_a_new_limit_holds_for_a_connection_that_is_in_use(tmp_path: Path) -> None:
-    into, rate, data = tmp_path / "files", 2 << 20, os.urandom(1 << 20)
-    into.mkdir()
-    async with (
-        member(tmp_path / "origin") as origin,
-        member(tmp_path / "node", origin, into=into) as node,
-    ):
-        publish(origin, write(tmp_path / "first", os.urandom(1 << 20)), "app:1")
-        await until((into / "first").exists)
-        change(node, rate_down_bytes_per_s=rate)
-        began_s = time.monotonic()
-        publish(origin, write(tmp_path / "second", data), "app:2")
-        await until(lambda: content(into / "second") == data)
-        assert node.buckets.down.waited_s and time.monotonic() - began_s > 0.9 * len(data) / rate
+    await check_a_new_limit(tmp_path)
 
 
 @pytest.mark.slow

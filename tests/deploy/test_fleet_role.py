@@ -55,7 +55,7 @@ def assert_shows(shown: str, output: str) -> None:
     assert not lines_missing(shown, output), output
 
 
-class Fleet:
+class Containers:
     """The machines of the page, and the workstation of its reader."""
 
     def __init__(self, network: booted.Network) -> None:
@@ -125,7 +125,7 @@ def signed(built: Path, gnupg: Path, tmp_path_factory: pytest.TempPathFactory) -
 
 
 @pytest.fixture
-def fleet(signed: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Fleet]:
+def fleet(signed: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Containers]:
     """Two new machines, and a workstation with the files of the page that serves the packages."""
     program("ansible-playbook")
     with booted.network(request.config.cache, tmp_path) as network:
@@ -138,12 +138,12 @@ def fleet(signed: Path, request: pytest.FixtureRequest, tmp_path: Path) -> Itera
         network.boot({"web1": WEB1, "web2": WEB2})
         for address in (WEB1, WEB2):
             network.on(address, SERVICES)
-        yield Fleet(network)
+        yield Containers(network)
     for name in ("web1", "web2"):  # a gigabyte, which pytest would keep for three runs
         shutil.rmtree(tmp_path / name)
 
 
-def test_from_nothing_to_a_release_and_through_changes(fleet: Fleet) -> None:
+def test_from_nothing_to_a_release_and_through_changes(fleet: Containers) -> None:
     assert_shows(fleet.shown, fleet.play())
     first = fleet.pids()
     assert fleet.changes() == {"web1": 0, "web2": 0}
@@ -189,7 +189,7 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Fleet) -> None:
     assert "web2" in fleet.on(WEB1, "strew evict web2")
 
 
-def test_a_running_fleet_is_locked_without_a_restart(fleet: Fleet) -> None:
+def test_a_running_fleet_is_locked_without_a_restart(fleet: Containers) -> None:
     fleet.edit("fleet.yml", "profile: strict", "profile: shared-key")
     fleet.play()
     fleet.on(WEB2, "test ! -e /etc/strew/fleet.key")
@@ -207,7 +207,7 @@ def test_a_running_fleet_is_locked_without_a_restart(fleet: Fleet) -> None:
     assert "The fleet is locked" in fleet.play(succeeds=False)
 
 
-def test_trackers_join_by_token_and_one_carries_the_fleet(fleet: Fleet) -> None:
+def test_trackers_join_by_token_and_one_carries_the_fleet(fleet: Containers) -> None:
     fleet.edit("inventory.yml", "    web1:\nstrew_nodes", "    web1:\n    web2:\nstrew_nodes")
     fleet.play()
     assert fleet.changes() == {"web1": 0, "web2": 0}
@@ -226,7 +226,7 @@ def test_trackers_join_by_token_and_one_carries_the_fleet(fleet: Fleet) -> None:
     fleet.on(WEB1, push.format(2))
 
 
-def test_hand_made_certificates_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> None:
+def test_hand_made_certificates_and_a_machine_with_dnf(fleet: Containers, tmp_path: Path) -> None:
     """web2 installs with Debian's dnf, which is told what the system already has."""
     provided = "python3 = 3.11.2, libstdc++.so.6()(64bit), /usr/sbin/useradd, /bin/sh, findutils"
     system = repositories.empty_rpm(tmp_path, "system", provides=f"{provided}, polkit, openssl")

@@ -19,3 +19,14 @@ def hide_write(path: Path, before: os.stat_result) -> None:
             mark.record = mark.record._replace(changed_ns=str(max(changed_ns, mark.changed_ns)))
             with folder_of(str(top)) as (folder_fd, name):
                 mark.write(folder_fd, name, name)
+
+
+def rot(path: Path) -> bytes:
+    """Change the first byte as a failing disk does. Returns the new content."""
+    status, rotten = path.stat(), b"?" + path.read_bytes()[1:]
+    path.chmod(0o600)
+    with path.open("r+b") as file:
+        file.write(rotten)
+    path.chmod(status.st_mode)
+    hide_write(path, status)
+    return rotten

@@ -13,11 +13,10 @@ from strew.api.client.client import Clients, NodeClient
 from strew.api.server.gate import Guard
 from strew.api.server.server import HealthHandlers, application
 from strew.content.reference import Name
-from strew.discovery.announce.protocol import Holding
 from strew.errors import ConfigurationError, DatabaseAwayError
 from strew.tracker.service import Tracker
 from tests.discovery.announce.makers import announce
-from tests.tracker.served import KEY, listening, manifest
+from tests.tracker.served import APP, KEY, listening, whole
 
 pytest.importorskip("strew.tracker.postgres.database", exc_type=ConfigurationError)
 
@@ -26,7 +25,6 @@ from strew.tracker.postgres import sync as sync_module
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import SharedAudit, SharedVault
 
-APP = manifest("app.bin")
 WITHIN_S = 90.0
 
 
@@ -48,10 +46,6 @@ class Shared:
         await self.client.put_manifest(APP.id, APP.raw)
         await self.client.announce(announce(1, whole(origin=True)))
         await self.client.publish(Name("app", tag), APP.id)
-
-
-def whole(origin: bool = False) -> Holding:
-    return Holding(artifact=APP.id, have_chunks=1, chunk_count=1, state="seeding", origin=origin)
 
 
 @asynccontextmanager

@@ -13,7 +13,9 @@ SIZE_BYTES = 100_000_000
 ARTIFACT = ArtifactId("blake3:" + "1" * 64)
 
 
-class Fleet:
+class Announcing:
+    """Made-up announces, and the counter of copies that gets them."""
+
     def __init__(self) -> None:
         self.now = 1000.0
         self.copies = OriginCopies(
@@ -38,7 +40,7 @@ class Fleet:
 
 @pytest.mark.parametrize("later_copies", [0, 1])
 def test_what_followers_all_take_from_the_origin_counts_for_15_minutes(later_copies: int) -> None:
-    fleet = Fleet()
+    fleet = Announcing()
     fleet.sends(5)
     for number in range(1, 6):
         fleet.announce(number, follows=("app:*",), received_origin_bytes=SIZE_BYTES)
@@ -53,7 +55,7 @@ def test_what_followers_all_take_from_the_origin_counts_for_15_minutes(later_cop
 
 
 def test_single_downloads_and_machines_that_share_do_not_count() -> None:
-    fleet = Fleet()
+    fleet = Announcing()
     fleet.sends(5)
     for number in range(1, 6):  # strew get
         fleet.announce(number, received_origin_bytes=SIZE_BYTES)

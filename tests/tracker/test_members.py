@@ -26,7 +26,7 @@ pytestmark = pytest.mark.virtual
 FOLLOWS = ("app:*",)
 
 
-class Fleet:
+class Roster:
     """A tracker with the origin 1 and the node 2; both it and 3 are members by gossip."""
 
     def __init__(self) -> None:
@@ -65,26 +65,26 @@ class Fleet:
 
 
 @pytest.fixture
-async def fleet() -> AsyncIterator[Fleet]:
-    fleet = Fleet()
+async def fleet() -> AsyncIterator[Roster]:
+    fleet = Roster()
     async with served(fleet.clock) as on:
         await fleet.start(on)
         yield fleet
 
 
-async def test_a_member_that_left_before_its_first_announce_is_away(fleet: Fleet) -> None:
+async def test_a_member_that_left_before_its_first_announce_is_away(fleet: Roster) -> None:
     fleet.rumours.bring(member(4), member(4, state=MemberState.LEFT))
     assert await fleet.away() == {peer_id(4)}
 
 
-async def test_a_member_that_left_is_away_though_its_last_announce_was_lost(fleet: Fleet) -> None:
+async def test_a_member_that_left_is_away_though_its_last_announce_was_lost(fleet: Roster) -> None:
     fleet.rumours.bring(member(2, state=MemberState.LEFT))
     await fleet.loses_lease(2)
     assert await fleet.away() == {peer_id(2)}
 
 
 async def test_a_dead_member_is_away_early_only_if_it_is_idle_and_has_lost_its_stream(
-    fleet: Fleet,
+    fleet: Roster,
 ) -> None:
     async with stream(fleet.served) as kept:
         await fleet.client.announce(announce(4, follows=FOLLOWS, stream=kept))
@@ -97,7 +97,7 @@ async def test_a_dead_member_is_away_early_only_if_it_is_idle_and_has_lost_its_s
         assert await fleet.away() == {peer_id(6)}
 
 
-async def test_a_member_that_never_announces_is_counted(fleet: Fleet) -> None:
+async def test_a_member_that_never_announces_is_counted(fleet: Roster) -> None:
     await fleet.publish()
     assert await fleet.followers() == {peer_id(2), peer_id(3)}
     assert await fleet.counted() == (0, 2)
@@ -105,7 +105,7 @@ async def test_a_member_that_never_announces_is_counted(fleet: Fleet) -> None:
     assert await fleet.counted() == (1, 2)
 
 
-async def test_a_member_that_dies_while_nobody_watches_is_missing(fleet: Fleet) -> None:
+async def test_a_member_that_dies_while_nobody_watches_is_missing(fleet: Roster) -> None:
     await fleet.publish()
     observer = fleet.tracker.observer
     async with asyncio.timeout(90.0):
@@ -120,7 +120,7 @@ async def test_a_member_that_dies_while_nobody_watches_is_missing(fleet: Fleet) 
     assert (await fleet.client.swarm(APP.id)).summary.missing == 1
 
 
-async def test_the_progress_of_a_member_is_sent_as_an_event(fleet: Fleet) -> None:
+async def test_the_progress_of_a_member_is_sent_as_an_event(fleet: Roster) -> None:
     await fleet.publish()
     events = fleet.client.events(kinds=("swarm",), artifact=APP.id)
     await anext(events)
@@ -131,7 +131,7 @@ async def test_the_progress_of_a_member_is_sent_as_an_event(fleet: Fleet) -> Non
     await events.aclose()
 
 
-async def test_an_announce_says_more_than_gossip(fleet: Fleet) -> None:
+async def test_an_announce_says_more_than_gossip(fleet: Roster) -> None:
     await fleet.publish()
     fleet.rumours.bring_holding(3, APP.id, 1, 1)
     assert await fleet.counted() == (1, 2)
@@ -141,7 +141,7 @@ async def test_an_announce_says_more_than_gossip(fleet: Fleet) -> None:
     assert (node.state, node.heard_s > OVERDUE_S) == ("waiting", True)
 
 
-async def test_a_node_that_lost_its_way_to_the_tracker_counts_by_gossip(fleet: Fleet) -> None:
+async def test_a_node_that_lost_its_way_to_the_tracker_counts_by_gossip(fleet: Roster) -> None:
     fleet.ahead_s += 1.0
     await fleet.publish()
     fleet.rumours.bring_holding(2, APP.id, 1, 1)
@@ -154,7 +154,7 @@ async def test_a_node_that_lost_its_way_to_the_tracker_counts_by_gossip(fleet: F
     assert await fleet.followers() == {peer_id(2), peer_id(3)}
 
 
-async def test_a_node_that_left_does_not_come_back_by_gossip_that_lags(fleet: Fleet) -> None:
+async def test_a_node_that_left_does_not_come_back_by_gossip_that_lags(fleet: Roster) -> None:
     await fleet.client.announce(announce(2, leaving=True))
     await fleet.publish()
     assert (await fleet.followers(), await fleet.counted()) == ({peer_id(3)}, (0, 1))
@@ -162,7 +162,7 @@ async def test_a_node_that_left_does_not_come_back_by_gossip_that_lags(fleet: Fl
     assert (await fleet.followers(), await fleet.counted()) == ({peer_id(2), peer_id(3)}, (0, 2))
 
 
-async def test_an_evicted_node_does_not_come_back_by_gossip_that_lags(fleet: Fleet) -> None:
+async def test_an_evicted_node_does_not_come_back_by_gossip_that_lags(fleet: Roster) -> None:
     fleet.rumours.gossip.handle(Evicted(peer_id(2), 5000), 0.0)
     fleet.tracker.left_elsewhere(peer_id(2))
     fleet.ahead_s += service.DEPARTED_ELSEWHERE_S
@@ -173,7 +173,7 @@ async def test_an_evicted_node_does_not_come_back_by_gossip_that_lags(fleet: Fle
 
 @pytest.mark.parametrize("is_catalogued", [True, False])
 async def test_a_name_that_was_published_at_a_node_is_counted(
-    fleet: Fleet, is_catalogued: bool
+    fleet: Roster, is_catalogued: bool
 ) -> None:
     artifact = APP.id if is_catalogued else artifact_id("other")
     if is_catalogued:
@@ -193,7 +193,7 @@ async def test_a_name_that_was_published_at_a_node_is_counted(
     assert (await fleet.client.swarm(artifact)).references == ("app:1",)
 
 
-async def test_a_machine_that_has_just_stopped_is_away(fleet: Fleet) -> None:
+async def test_a_machine_that_has_just_stopped_is_away(fleet: Roster) -> None:
     fleet.tracker.followers.set_members(fleet.tracker.fleet.members())
     await fleet.client.announce(announce(2, leaving=True))
     fleet.rumours.bring(member(3, state=MemberState.LEFT))
@@ -203,7 +203,7 @@ async def test_a_machine_that_has_just_stopped_is_away(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("leaves_first", [True, False])
 async def test_a_machine_that_is_back_with_a_new_id_counts_once(
-    fleet: Fleet, leaves_first: bool
+    fleet: Roster, leaves_first: bool
 ) -> None:
     await fleet.publish()
     assert await fleet.counted() == (0, 2)
@@ -217,7 +217,7 @@ async def test_a_machine_that_is_back_with_a_new_id_counts_once(
 
 
 async def test_of_two_machines_behind_one_address_the_one_that_left_is_missing(
-    fleet: Fleet,
+    fleet: Roster,
 ) -> None:
     await fleet.publish()
     other = msgspec.structs.replace(announce(2, whole(), follows=FOLLOWS), node=peer_id(4))

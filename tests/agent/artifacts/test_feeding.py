@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import random
 import time
@@ -16,25 +15,31 @@ from typing import Any
 import pytest
 
 from strew.agent.artifacts.contents.feeding import long_chunk_bytes
-from strew.agent.artifacts.running.targets import GivenPath
 from strew.agent.process import Process
-from strew.agent.roles.guest import open_guest
 from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.digest import ArtifactId
-from strew.content.listing import Entry
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import next_version
-from strew.errors import InputChangedError, NoRoomError, NotFoundError, StrewError, UsageError
+from strew.errors import InputChangedError, NoRoomError, StrewError, UsageError
 from strew.lifecycle.holds import Hold, HoldKind
 from strew.store.disk import DiskStore
 from strew.store.system.posix import no_room_error
-from tests.agent.artifacts.feeding import DATA, HALF, Program, Source, download, nodes, peer
-from tests.agent.artifacts.test_fetches import KEY, settings_in
+from tests.agent.artifacts.feeding import (
+    DATA,
+    HALF,
+    ROOT,
+    Program,
+    Source,
+    check_a_folder,
+    check_bytes_in_order,
+    check_two_readers,
+    download,
+    nodes,
+    peer,
+)
 from tests.agent.gossiping_fleet import content, serving, until, write
 from tests.agent.install.uploads import follower, hidden, pushed
-
-ROOT = Entry("file", "file", 0o644, len(DATA))
 
 
 async def make_room(node: Process, kind: HoldKind, folder: Path, need_bytes: int) -> bool:
@@ -44,40 +49,8 @@ async def make_room(node: Process, kind: HoldKind, folder: Path, need_bytes: int
 
 @pytest.mark.slow
 @pytest.mark.story
-async def test_programs_get_bytes_in_order_while_they_are_read(
-    tmp_path: Path,
-) -> None:
-    source, digest = Source(), hashlib.sha256()
-    async with nodes(tmp_path, 4) as (reader, one, two, late):
-        async with reader.feeds.begin(ROOT, cached=True) as feed:
-            filling = asyncio.ensure_future(feed.fill(source.read, digest.update))
-            early = [download(node, feed.manifest.id, [peer(reader)]) for node in (one, two)]
-            reader.artifacts.name_peers(feed.transfer, [peer(one), peer(two)])
-            whole = [Program(reader, feed.wish), Program(one, early[0])]
-            part = Program(two, early[1], 1000, 2000)
-            await until(lambda: all(len(program.data) > HALF // 2 for program in whole))
-            source.goes_on.set()
-            await filling
-            await until(lambda: all(program.ended.done() for program in whole))
-            await until(lambda: part.ended.done())
-            assert digest.digest() == hashlib.sha256(DATA).digest()
-            final = await feed.finish()
-        for node, transfer in zip((one, two), early, strict=True):
-            with node.artifacts.convert(transfer, final.artifact) as converted:
-                await converted.finished
-        assert [await program.ended for program in (*whole, part)] == [DATA, DATA, DATA[1000:2000]]
-        assert source.sent_bytes == len(DATA)
-
-        await final.finished
-        final.release()
-        for node in (reader, one, two):
-            node.cached.close_idle()
-            node.cached.close_idle()
-            assert not (node.swarms.manifests or node.artifacts.transfers or node.sampler.all_stats)
-            assert (node.store.cache.usage().count, node.store.artifacts()) == (1, [])
-        again = download(late, final.artifact, [peer(two, complete=True)])
-        assert await Program(late, again).ended == DATA
-        assert await Program(one, final.artifact, 5, 10).ended == DATA[5:10]
+async def test_programs_get_bytes_in_order_while_they_are_read(tmp_path: Path) -> None:
+    await check_bytes_in_order(tmp_path)
 
 
 @pytest.mark.parametrize(("size_mib", "chunk_kib"), [(0, 0), (12, 64), (32, 256), (5000, 256)])
@@ -87,30 +60,7 @@ def test_a_large_file_gets_long_chunks(size_mib: int, chunk_kib: int) -> None:
 
 @pytest.mark.slow
 async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -> None:
-    first, second, digest = Source(), Source(), hashlib.sha256()
-    second.goes_on.set()
-    async with nodes(tmp_path, 3) as (reader, heir, node):
-        async with reader.feeds.begin(ROOT, cached=True) as feed:
-            filling = asyncio.ensure_future(feed.fill(first.read))
-            named = [peer(reader), peer(heir), peer(node)]
-            own, other = (download(each, feed.manifest.id, named) for each in (heir, node))
-            lost, program = Program(reader, feed.wish), Program(node, other)
-            read_bytes = HALF - HALF % feed.manifest.params.average_bytes
-            await until(lambda: len(program.data) == read_bytes)
-            await until(lambda: node.identity.node in heir.swarms.neighbours(own.artifact))
-            filling.cancel()
-        with pytest.raises(NotFoundError):
-            await lost.ended
-        async with heir.feeds.take_over(own) as feed:
-            node.feeds.accept_reader(other.transfer, feed.key)
-            await feed.fill(second.read, digest.update)
-            await program.ended
-            final = await feed.finish()
-        await node.artifacts.convert(other, final.artifact).finished
-        assert await program.ended == DATA
-        assert digest.digest() == hashlib.sha256(DATA).digest()
-        assert second.sent_bytes == len(DATA) - read_bytes
-        await until(lambda: not reader.store.cache.usage().count)
+    await check_two_readers(tmp_path)
 
 
 @pytest.mark.slow
@@ -245,25 +195,7 @@ async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_p
 
 @pytest.mark.slow
 async def test_a_command_downloads_a_folder_while_it_is_read(tmp_path: Path) -> None:
-    entries = [Entry("a/one", "file", 0o644, 1000), Entry("two", "file", 0o644, len(DATA) - 1000)]
-    source, store, target = Source(), DiskStore(tmp_path / "get"), tmp_path / "model"
-    async with (
-        serving(tmp_path / "origin") as origin,
-        open_guest(settings_in(tmp_path / "get"), store, KEY) as command,
-        origin.feeds.begin(Entry("model", "dir", 0o755), entries, cached=False) as feed,
-    ):
-        filling = asyncio.ensure_future(feed.fill(source.read))
-        early = command.artifacts.want(
-            feed.manifest.id, HoldKind.PATH, GivenPath(target), sources=(origin.address,)
-        )
-        await until(lambda: command.swarms.traffic(early.artifact).get("have_chunks"))
-        source.goes_on.set()
-        await filling
-        assert not target.exists()
-        final = command.artifacts.convert(early, (await feed.finish()).artifact)
-        assert await final.finished == target
-    store.close()
-    assert content(target / "a/one") + content(target / "two") == DATA
+    await check_a_folder(tmp_path)
 
 
 @pytest.mark.slow

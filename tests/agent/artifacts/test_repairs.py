@@ -1,6 +1,5 @@
 """What a process does about stored artifacts that are damaged, and when it serves cached ones."""
 
-import os
 from unittest.mock import Mock
 
 import pytest
@@ -14,16 +13,7 @@ from tests.agent.artifacts.lone_node import stored_in
 from tests.agent.artifacts.lone_node import without_retention as without_retention
 from tests.agent.artifacts.test_holds import DATA, manifest_of
 from tests.agent.gossiping_fleet import until
-
-
-def rot(path):
-    """Change a byte as a failing disk would: the file keeps its length and its time."""
-    status = path.stat()
-    path.chmod(0o600)
-    with path.open("r+b") as file:
-        file.write(bytes([DATA[0] ^ 1]))
-    path.chmod(status.st_mode)
-    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+from tests.support.rot import rot
 
 
 @pytest.mark.parametrize("is_pinned", [False, True])

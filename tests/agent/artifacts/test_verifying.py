@@ -19,7 +19,7 @@ from strew.content.reference import Address, Name
 from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.artifacts.test_holds import Stalling
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
-from tests.agent.install.test_install_paths import rot
+from tests.support.rot import rot
 
 DATA = b"!" + random.Random(1).randbytes(300_000)
 

@@ -6,7 +6,6 @@ import asyncio
 import os
 import random
 import time
-from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from unittest import mock
@@ -15,7 +14,6 @@ import msgspec
 import pytest
 
 from strew.agent.artifacts.retention import retention
-from strew.agent.process import Process
 from strew.agent.requests import notices
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
@@ -27,28 +25,28 @@ from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.signing import Signatory
-from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
 from strew.store.target.deletion import ABANDONED_S
 from tests.agent.gossiping_fleet import content, member, serving, until, write
-from tests.agent.install.uploads import STRANGER, StuckStore, follower, hidden, pushed, uploading
+from tests.agent.install.uploads import (
+    SIZE_BYTES,
+    STRANGER,
+    StuckStore,
+    check_a_filling_origin,
+    follower,
+    have,
+    hidden,
+    pushed,
+    uploading,
+    version,
+)
 
 if TYPE_CHECKING:  # test_on_threads imports this module in a Python without greenlet
     from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-SIZE_BYTES = 1_500_000
-
-
-def version(folder: Path, seed: int) -> Path:
-    return write(folder / f"source {seed}/file", random.Random(seed).randbytes(SIZE_BYTES))
-
-
-def have(node: Process, manifest: Manifest) -> int:
-    return node.swarms.traffic(manifest.id).get("have_chunks", 0)
 
 
 @pytest.mark.guard("Notices only start downloads")
@@ -56,44 +54,7 @@ def have(node: Process, manifest: Manifest) -> int:
 async def test_machines_download_during_the_upload_and_install_only_by_the_name(
     tmp_path: Path, has_tracker: bool
 ) -> None:
-    first, second, log = version(tmp_path, 1), version(tmp_path, 2), tmp_path / "log"
-    run = (parse_hook(f"echo $STREW_TAG >> {log}"),)
-    async with AsyncExitStack() as running:
-        origin = await running.enter_async_context(
-            serving(tmp_path / "origin") if has_tracker else member(tmp_path / "origin")
-        )
-        one = await running.enter_async_context(follower(tmp_path / "one", origin, run=run))
-        two = await running.enter_async_context(follower(tmp_path / "two", origin))
-        files = [tmp_path / name / "into/file" for name in ("one", "two")]
-        await pushed(origin, first, "app:1")
-        await until(lambda: content(log) == b"1\n" and content(files[1]))
-        assert one.trusting.records is not None
-        floors = list(one.trusting.records.floors())
-
-        upload = await running.enter_async_context(uploading(origin, second, "app:2"))
-        manifest, begun_s = upload.manifest, asyncio.get_running_loop().time()
-        notice = await upload.give_notice()
-        await until(lambda: have(one, manifest) == have(two, manifest) == upload.half)
-        await upload.send_rest()
-        await until(lambda: have(one, manifest) == have(two, manifest) == manifest.chunk_count)
-        assert not one.trusting.admits(notice)
-        assert [content(file) for file in files] == [content(first)] * 2
-        assert (content(log), list(one.trusting.records.floors())) == (b"1\n", floors)
-        report = await upload.client.swarm(manifest.id)
-        assert {node.state for node in report.nodes if node.id != origin.identity.node} <= {
-            "fetching"
-        }
-
-        upload_s = asyncio.get_running_loop().time() - begun_s
-        record = await upload.name(begun_s=begun_s)
-        await until(lambda: content(log) == b"1\n2\n" and content(files[1]) == content(second))
-        assert record.version / 1000 - record.published_s >= upload_s - 0.002
-        transfer = one.artifacts.transfers[manifest.id]
-        await transfer.finished
-        assert (transfer.reference, transfer.fetched_bytes) == ("app:2", SIZE_BYTES)
-        assert upload.publisher.swarms.traffic(manifest.id)["sent_bytes"] == SIZE_BYTES
-        assert not any(node.swarms.upcoming(manifest.id) for node in (one, two))
-        await until(lambda: not origin.swarms.upcoming(manifest.id))
+    await check_a_filling_origin(tmp_path, has_tracker)
 
 
 @pytest.mark.guard("Notices only start downloads")

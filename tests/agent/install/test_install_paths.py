@@ -23,7 +23,7 @@ from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
-from tests.support.rot import hide_write
+from tests.support.rot import rot
 
 pytestmark = pytest.mark.virtual
 
@@ -168,16 +168,6 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
             await node.follower.check()
             assert not node.artifacts.running
         assert content(into / "app") == rotten
-
-
-def rot(path: Path) -> bytes:
-    """Change a byte as a failing disk does: nobody wrote to the file. What it has now."""
-    status = path.stat()
-    rotten = b"?" + path.read_bytes()[1:]
-    with path.open("r+b") as file:
-        file.write(rotten)
-    hide_write(path, status)
-    return rotten
 
 
 @pytest.mark.guard("Nodes are not proxies")

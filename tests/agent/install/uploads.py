@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import random
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,11 +28,14 @@ from strew.lifecycle.messages import Chunks, Terms
 from strew.protocol.publication import Publication
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.signing import Signatory
+from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.test_fetches import KEY, settings_in
-from tests.agent.gossiping_fleet import member, until
+from tests.agent.gossiping_fleet import content, member, serving, until, write
 
 STRANGER = Signatory((SigningKey(b"s" * 32),), 3600.0)
+
+SIZE_BYTES = 1_500_000
 
 
 def hidden(into: Path) -> list[Path]:
@@ -121,3 +126,52 @@ class StuckStore(DiskStore):
             on_chunk(0)
             time.sleep(0.005)
         return super().reuse(artifact, on_chunk, **more)
+
+
+def version(folder: Path, seed: int) -> Path:
+    return write(folder / f"source {seed}/file", random.Random(seed).randbytes(SIZE_BYTES))
+
+
+def have(node: Process, manifest: Manifest) -> int:
+    return node.swarms.traffic(manifest.id).get("have_chunks", 0)
+
+
+async def check_a_filling_origin(tmp_path: Path, has_tracker: bool) -> None:
+    first, second, log = version(tmp_path, 1), version(tmp_path, 2), tmp_path / "log"
+    run = (parse_hook(f"echo $STREW_TAG >> {log}"),)
+    async with AsyncExitStack() as running:
+        origin = await running.enter_async_context(
+            serving(tmp_path / "origin") if has_tracker else member(tmp_path / "origin")
+        )
+        one = await running.enter_async_context(follower(tmp_path / "one", origin, run=run))
+        two = await running.enter_async_context(follower(tmp_path / "two", origin))
+        files = [tmp_path / name / "into/file" for name in ("one", "two")]
+        await pushed(origin, first, "app:1")
+        await until(lambda: content(log) == b"1\n" and content(files[1]))
+        assert one.trusting.records is not None
+        floors = list(one.trusting.records.floors())
+
+        upload = await running.enter_async_context(uploading(origin, second, "app:2"))
+        manifest, begun_s = upload.manifest, asyncio.get_running_loop().time()
+        notice = await upload.give_notice()
+        await until(lambda: have(one, manifest) == have(two, manifest) == upload.half)
+        await upload.send_rest()
+        await until(lambda: have(one, manifest) == have(two, manifest) == manifest.chunk_count)
+        assert not one.trusting.admits(notice)
+        assert [content(file) for file in files] == [content(first)] * 2
+        assert (content(log), list(one.trusting.records.floors())) == (b"1\n", floors)
+        report = await upload.client.swarm(manifest.id)
+        assert {node.state for node in report.nodes if node.id != origin.identity.node} <= {
+            "fetching"
+        }
+
+        upload_s = asyncio.get_running_loop().time() - begun_s
+        record = await upload.name(begun_s=begun_s)
+        await until(lambda: content(log) == b"1\n2\n" and content(files[1]) == content(second))
+        assert record.version / 1000 - record.published_s >= upload_s - 0.002
+        transfer = one.artifacts.transfers[manifest.id]
+        await transfer.finished
+        assert (transfer.reference, transfer.fetched_bytes) == ("app:2", SIZE_BYTES)
+        assert upload.publisher.swarms.traffic(manifest.id)["sent_bytes"] == SIZE_BYTES
+        assert not any(node.swarms.upcoming(manifest.id) for node in (one, two))
+        await until(lambda: not origin.swarms.upcoming(manifest.id))

@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,9 +10,9 @@ import pytest
 from strew.agent import parts
 from strew.net.payload.payload_loops import Threads
 from strew.store.disk import DiskStore
-from tests.agent import test_reloading
-from tests.agent.artifacts import test_feeding
-from tests.agent.install import test_early
+from tests.agent.artifacts.feeding import check_a_folder, check_bytes_in_order, check_two_readers
+from tests.agent.install.uploads import check_a_filling_origin
+from tests.agent.limits import check_a_new_limit
 
 
 @pytest.fixture(autouse=True)
@@ -29,10 +30,28 @@ def on_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     assert "strew-payload" in writers, "no chunk was received on a thread"
 
 
-test_a_new_limit = test_reloading.test_a_new_limit_holds_for_a_connection_that_is_in_use
-test_sealed_chunks = test_feeding.test_programs_get_bytes_in_order_while_they_are_read
-test_seals_of_two_readers = test_feeding.test_another_reader_goes_on_where_the_first_one_died
-test_a_folder = test_feeding.test_a_command_downloads_a_folder_while_it_is_read
-test_a_filling_origin = (
-    test_early.test_machines_download_during_the_upload_and_install_only_by_the_name
-)
+@pytest.mark.slow
+async def test_a_new_limit(tmp_path: Path) -> None:
+    await check_a_new_limit(tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.story
+async def test_sealed_chunks(tmp_path: Path) -> None:
+    await check_bytes_in_order(tmp_path)
+
+
+@pytest.mark.slow
+async def test_seals_of_two_readers(tmp_path: Path) -> None:
+    await check_two_readers(tmp_path)
+
+
+@pytest.mark.slow
+async def test_a_folder(tmp_path: Path) -> None:
+    await check_a_folder(tmp_path)
+
+
+@pytest.mark.guard("Notices only start downloads")
+@pytest.mark.parametrize("has_tracker", [True, False])
+async def test_a_filling_origin(tmp_path: Path, has_tracker: bool) -> None:
+    await check_a_filling_origin(tmp_path, has_tracker)

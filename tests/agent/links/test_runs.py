@@ -1,7 +1,6 @@
 """Whole nodes on links that are fast enough for runs."""
 
 import os
-import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -21,12 +20,9 @@ from strew.protocol.messages import Role
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
 from tests.agent.install.uploads import uploading
+from tests.store.makers import noise
 
 SIZE_BYTES = 16 << 20
-
-
-def noise(size_bytes: int, seed: int = 1) -> bytes:
-    return random.Random(seed).randbytes(size_bytes)
 
 
 @pytest.fixture

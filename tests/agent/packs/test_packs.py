@@ -13,7 +13,8 @@ from strew.packing import packer
 from strew.packing.manifests import unpacked
 from strew.packing.records import Recipe, compressor_for, encode, recipe_of
 from strew.security.trust import dsse
-from tests.agent.gossiping_fleet import WITHIN_S, member, publish, until, write
+from tests.agent.gossiping_fleet import WITHIN_S, publish, until, write
+from tests.agent.packs.agents import Agents
 from tests.packing.contents import program, rebuilt
 
 OLD = program(1_500_000)
@@ -21,33 +22,15 @@ NEW = rebuilt(OLD)
 SLOW = {"rate_up_bytes_per_s": 10_000_000}
 
 
-class Fleet:
-    def __init__(self, folder, stack):
-        self.folder, self._stack, self.nodes = folder, stack, []
-
-    async def start(self, **settings):
-        self.origin = await self._stack.enter_async_context(member(self.folder / "o", **settings))
-        return self
-
-    async def node(self, **settings):
-        folder = self.folder / f"n{len(self.nodes)}"
-        into = write(folder / "into/other", b"").parent
-        started = member(folder / "data", self.origin, into=into, **settings)
-        self.nodes.append(await self._stack.enter_async_context(started))
-        return self.nodes[-1]
-
-    def file_of(self, node):
-        return self.folder / f"n{self.nodes.index(node)}/into/app"
-
+class Packing(Agents):
     async def push(self, content, tag, name="app"):
-        path = write(self.folder / f"{tag}/{name}", content)
-        self.artifact = publish(self.origin, path, f"app:{tag}").artifact
+        self.artifact = self.publish(content, tag, name)
         return await self.shares(content, name)
 
     async def shares(self, content, name="app"):
         """For each node, the share of the content's size that its links brought."""
         shares = []
-        for node in self.nodes:
+        for node in self.nodes.values():
             await until(lambda node=node: self.artifact in node.artifacts.transfers)
             transfer = node.artifacts.transfers[self.artifact]
             await until(lambda transfer=transfer: transfer.stage == "done")
@@ -58,8 +41,8 @@ class Fleet:
 
 @pytest.fixture
 async def fleet(tmp_path):
-    async with asyncio.timeout(WITHIN_S), contextlib.AsyncExitStack() as stack:
-        yield Fleet(tmp_path, stack)
+    async with asyncio.timeout(WITHIN_S), contextlib.aclosing(Packing(tmp_path)) as fleet:
+        yield fleet
 
 
 @pytest.fixture
@@ -212,7 +195,7 @@ async def test_a_false_record_costs_one_chunk(fleet, monkeypatch, is_patch):
 async def test_records_and_bases_are_freed_by_themselves(fleet):
     await (await fleet.start(**SLOW)).node()
     await fleet.push(OLD, 1)
-    processes = (fleet.origin, *fleet.nodes)
+    processes = (fleet.origin, *fleet.nodes.values())
     assert not any(process.store.records.is_empty for process in processes)
     await asyncio.sleep(packs.KEPT_S + packs.SWEEP_EVERY_S)
     await until(lambda: all(p.store.records.is_empty and not p.packs.by_swarm for p in processes))

@@ -9,7 +9,8 @@ from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.fallbacks import NO_SENDER
 from strew.agent.packs.packs import KEPT_S, SWEEP_EVERY_S
 from strew.protocol.messages import swarm_key_of
-from tests.agent.gossiping_fleet import content, member, publish, until, write
+from tests.agent.gossiping_fleet import content, until
+from tests.agent.packs.agents import Agents
 from tests.packing.contents import SIZE_BYTES, version
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -19,28 +20,19 @@ def unpatched(node):
     return [each.cause for each in node.fallbacks if each.check == "patches"]
 
 
-class Fleet:
-    """An origin, and nodes whose names begin with their site."""
+class Sites(Agents):
+    """The names of its nodes begin with their site."""
 
-    def __init__(self, folder, origin):
-        self.folder, self.origin = folder, origin
-        self.nodes, self.stacks, self.artifacts = {}, {}, {}
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.artifacts = {}
 
-    async def start(self, name, **settings):
-        into = write(self.folder / name / "into/other", b"").parent
-        zone = f"{name[:-1]}/all"
-        started = member(self.folder / name / "data", self.origin, into=into, zone=zone, **settings)
-        self.stacks[name] = contextlib.AsyncExitStack()
-        self.nodes[name] = await self.stacks[name].enter_async_context(started)
-
-    async def stop(self, name):
-        del self.nodes[name]
-        await self.stacks.pop(name).aclose()
+    async def node(self, name, **settings):
+        return await super().node(name, zone=f"{name[:-1]}/all", **settings)
 
     async def push(self, number):
         await asyncio.sleep(10.0)  # the machines connect
-        path = write(self.folder / f"{number}/app", version(number))
-        self.artifacts[number] = publish(self.origin, path, f"app:{number}").artifact
+        self.artifacts[number] = self.publish(version(number), number)
         return await self.entered(number)
 
     async def entered(self, number):
@@ -58,22 +50,18 @@ class Fleet:
 
 @pytest.fixture
 async def fleet(tmp_path):
-    async with member(tmp_path / "origin", zone="dc/all") as origin:
-        fleet = Fleet(tmp_path, origin)
-        try:
-            await fleet.start("dc1")
-            await fleet.start("office1")
-            await fleet.push(1)
-            yield fleet
-        finally:
-            for name in list(fleet.nodes):
-                await fleet.stop(name)
+    async with contextlib.aclosing(Sites(tmp_path)) as fleet:
+        await fleet.start(zone="dc/all")
+        await fleet.node("dc1")
+        await fleet.node("office1")
+        await fleet.push(1)
+        yield fleet
 
 
 @pytest.mark.story
 async def test_empty_machines_do_not_take_the_patch_from_their_site(fleet):
     for name in ("office2", "office3"):
-        await fleet.start(name, follow=("app:2",))
+        await fleet.node(name, follow=("app:2",))
     assert 0 < await fleet.push(2) < 0.01
     assert not any(unpatched(node) for node in fleet.nodes.values())
 
@@ -82,7 +70,7 @@ async def test_a_machine_that_comes_late_and_skips_a_version_gets_a_patch(fleet)
     await fleet.stop("office1")
     await fleet.push(2), await fleet.push(3)
     await asyncio.sleep(KEPT_S + 2 * SWEEP_EVERY_S)
-    await fleet.start("office1")
+    await fleet.node("office1")
     assert 0 < await fleet.entered(3) < 0.01
 
 
@@ -99,14 +87,14 @@ async def test_a_gateway_says_why_it_got_no_patch_until_it_gets_one(fleet):
     await fleet.push(2)
     await fleet.origin.publisher.withdraw("app:1")
     await asyncio.sleep(2 * CHECK_EVERY_S)
-    await fleet.start("office1", pack="always")
+    await fleet.node("office1", pack="always")
     assert await fleet.entered(2) == 1
     assert unpatched(fleet.nodes["office1"]) == [f"app: {NO_SENDER.cause}"]
     assert await fleet.push(3) < 0.01 and not unpatched(fleet.nodes["office1"])
 
 
 async def test_an_overwritten_file_does_not_take_the_patch_from_its_site(fleet):
-    await fleet.start("office2")
+    await fleet.node("office2")
     await fleet.entered(1)
     for number, name in enumerate(("office1", "office2"), 2):
         (fleet.folder / name / "into/app").write_bytes(bytes(SIZE_BYTES))

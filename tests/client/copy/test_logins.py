@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from strew_experiments.lab import namespaces
-from tests.client.copy.networks import STREW, Machine, Networks, cp_words, open_networks
+from tests.client.copy.bare_hosts import networks as networks
+from tests.client.copy.networks import STREW, Machine, Networks, cp_words
 from tests.support.processes import PATIENCE_S, until
 from tests.support.programs import program
 
@@ -20,12 +21,6 @@ pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 LOGGED = 'set -- "$@" -E "$PWD.log"'
 """Has sshd write its log beside the home folder."""
-
-
-@pytest.fixture
-def networks() -> Iterator[Networks]:
-    with open_networks() as opened:
-        yield opened
 
 
 @pytest.fixture

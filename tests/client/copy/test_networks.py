@@ -2,12 +2,13 @@
 
 import random
 import signal
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import pytest
 
 from strew.client.copy.roster import UNSHARED
 from strew.settings.quantity import MIB
+from tests.client.copy.bare_hosts import networks as networks
 from tests.client.copy.networks import (
     BY_NODES,
     ONLY_SSH,
@@ -16,7 +17,6 @@ from tests.client.copy.networks import (
     Networks,
     check_clean,
     cp_words,
-    open_networks,
 )
 from tests.packing.contents import program, rebuilt
 from tests.support.processes import Done, Running, until
@@ -25,12 +25,6 @@ from tests.support.users import OWNER
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
 WEIGHTS = random.Random(1).randbytes(16 * MIB)
-
-
-@pytest.fixture
-def networks() -> Iterator[Networks]:
-    with open_networks() as opened:
-        yield opened
 
 
 def sender_in(networks: Networks, versions: str = "4") -> Machine:

@@ -1,10 +1,9 @@
 """What the holder of a ticket can do to the other machines, with a node that is not confined."""
 
-import asyncio
 import random
 import re
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -33,6 +32,7 @@ from strew.security.access.confinement import Confinement
 from strew.security.access.routes import ROUTES
 from strew.settings.config import load
 from strew.store.disk import DiskStore
+from tests.agent.gossiping_fleet import until
 
 pytestmark = pytest.mark.slow
 
@@ -76,12 +76,6 @@ async def machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
             private = victim.store.ingest(tmp_path / "private")
             victim.artifacts.serve(private, origin=False, listed=False)
         yield Machines(source.ticket, manifest, private, (source.process, receiver), holder)
-
-
-async def until(true: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not true():
-            await asyncio.sleep(0.01)
 
 
 @pytest.mark.guard("A ticket is the right to read one artifact")

@@ -13,6 +13,7 @@ import pytest
 
 import strew
 from strew.cli.main import EXIT_INTERRUPTED, EXIT_USAGE, main
+from tests.experiments.lab.root import processes_below
 
 FIELDS = {
     "strategy",
@@ -51,19 +52,6 @@ def started(folder: Path, *arguments: str) -> subprocess.Popen[str]:
 
 def events(text: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines()]
-
-
-def processes_below(folder: Path) -> list[str]:
-    """Command lines of processes that were given a place in `folder`."""
-    found = []
-    for entry in Path("/proc").iterdir():
-        try:
-            words = (entry / "cmdline").read_text() if entry.name.isdigit() else ""
-        except OSError:
-            continue  # it ended meanwhile
-        if str(folder) in words:
-            found.append(words)
-    return found
 
 
 @pytest.mark.slow

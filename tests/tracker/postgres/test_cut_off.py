@@ -17,7 +17,8 @@ from strew.tasks import Tasks
 from strew.tracker.postgres import cut_off
 from tests.discovery.announce.makers import announce
 from tests.support.postgres import Server
-from tests.tracker.shared import APP, WITHIN_S, quick, sharing, until, whole
+from tests.tracker.served import APP, whole
+from tests.tracker.shared import WITHIN_S, quick, sharing, until
 
 
 class Cable:

@@ -16,7 +16,8 @@ from tests.discovery.announce.makers import announce, peer_id
 from tests.support.ports import own_port
 from tests.support.postgres import PASSWORD, Server, bouncer, server
 from tests.support.processes import until
-from tests.tracker.shared import APP, quick, sharing
+from tests.tracker.served import APP
+from tests.tracker.shared import quick, sharing
 from tests.tracker.shared import until as soon
 
 from strew.tracker.postgres import sync as sync_module  # isort: skip

@@ -18,17 +18,8 @@ from strew.tracker.postgres import database as database_module
 from strew.tracker.postgres.database import Database
 from tests.discovery.announce.makers import announce
 from tests.support.postgres import OUTAGES, PASSWORD, Server, server
-from tests.tracker.served import manifest
-from tests.tracker.shared import (
-    APP,
-    WITHIN_S,
-    Shared,
-    publish_once_it_answers,
-    quick,
-    sharing,
-    until,
-    whole,
-)
+from tests.tracker.served import APP, manifest, whole
+from tests.tracker.shared import WITHIN_S, Shared, publish_once_it_answers, quick, sharing, until
 
 PUSHES = 40
 """More than a process has threads for what blocks."""

@@ -24,15 +24,8 @@ from strew.tracker.state import clock
 from tests.discovery.announce.makers import announce, peer_id
 from tests.support.postgres import Server, server
 from tests.tracker.recordings.makers import recording_at
-from tests.tracker.shared import (
-    APP,
-    WITHIN_S,
-    publish_once_it_answers,
-    quick,
-    sharing,
-    until,
-    whole,
-)
+from tests.tracker.served import APP, whole
+from tests.tracker.shared import WITHIN_S, publish_once_it_answers, quick, sharing, until
 from tests.tracker.sites import in_site
 
 from strew.tracker.postgres.database import Database  # isort: skip
