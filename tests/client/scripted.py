@@ -39,7 +39,7 @@ from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
 from strew.protocol.tags import SavedTags
-from tests.content.test_manifest import single
+from tests.content.makers import single
 from tests.support.processes import Done, call
 
 OLD, NEW, OTHER = (ArtifactId("blake3:" + digit * 64) for digit in "123")

@@ -8,28 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.content.chunker import params_for
 from strew.content.digest import artifact_id_of, digest_of
 from strew.content.listing import Entry, Span
 from strew.content.manifest import CHUNKS_MAX, FORMAT_1_ENTRIES_MAX, MAGIC, Manifest
 from strew.errors import IntegrityError, UsageError
-
-PARAMS = params_for(0)
-
-
-def single(content: bytes = b"hello", name: str = "f") -> Manifest:
-    lengths = [len(content)] if content else []
-    digests = digest_of(content) if content else b""
-    entry = Entry(name, "file", 0o644, len(content))
-    return Manifest.build(
-        name=name,
-        is_tree=False,
-        mode=0o644,
-        entries=[entry],
-        params=PARAMS,
-        lengths=lengths,
-        digests=digests,
-    )
+from tests.content.makers import PARAMS, single
 
 
 def tree(entries: list[Entry], lengths: list[int]) -> Manifest:

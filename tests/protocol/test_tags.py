@@ -14,7 +14,7 @@ from strew.protocol.publication import Publication
 from strew.protocol.records import Unknown
 from strew.protocol.releases import Deployment, Release
 from strew.protocol.tags import MARKS_MAX, Meaning
-from tests.protocol.test_history import TAGS, Names, artifact, number_in
+from tests.protocol.names import TAGS, Names, artifact, number_in
 
 
 def released(*builds: tuple[str, int]) -> Names:

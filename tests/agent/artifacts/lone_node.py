@@ -6,7 +6,7 @@ import pytest
 
 from strew.agent.artifacts.disk.space import Space
 from strew.agent.artifacts.retention.retention import Retention
-from tests.agent.artifacts.test_holds import DATA, Stalling, manifest_of, put_all
+from tests.agent.artifacts.stores import DATA, Stalling, manifest_of, put_all
 from tests.agent.gossiping_fleet import member
 
 

@@ -1,9 +1,7 @@
 """Holds between the real parts of a process: the store, retention, the runner and its threads."""
 
 import asyncio
-import random
 import shutil
-import threading
 import time
 
 import pytest
@@ -17,44 +15,8 @@ from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.signing import Signatory
-from strew.store.disk import DiskStore
-from strew.store.ingest.ingest import read_manifest
-from strew.store.ingest.scanning import PLAIN, scan
+from tests.agent.artifacts.stores import DATA, Stalling, manifest_of, receive_all
 from tests.agent.gossiping_fleet import WITHIN_S, member, publish, until, write
-
-DATA = random.Random(1).randbytes(200_000)
-
-
-class Stalling(DiskStore):
-    """`stall` makes the next call of a method wait until `go_on` is set, before it does its work
-    or after."""
-
-    def stall(self, name, *, after=False):
-        self.has_stalled, self.go_on = threading.Event(), threading.Event()
-        work = getattr(self, name)
-
-        def stalled(*arguments, **options):
-            delattr(self, name)
-            result = work(*arguments, **options) if after else None
-            self.has_stalled.set()
-            assert self.go_on.wait(WITHIN_S)
-            return result if after else work(*arguments, **options)
-
-        setattr(self, name, stalled)
-
-
-def manifest_of(folder, data=DATA, name="app"):
-    return read_manifest(scan(write(folder / f"input/{name}", data), None, PLAIN), None)
-
-
-def put_all(store, manifest, data=DATA):
-    for index, length in enumerate(manifest.lengths):
-        store.put(manifest.id, index, data[manifest.offset(index) :][:length])
-
-
-def receive_all(node, manifest, data=DATA):
-    put_all(node.store, manifest, data)
-    node.swarms.offer(manifest.id, node.store.bitfield(manifest.id))
 
 
 async def test_an_upload_that_ends_while_retention_has_it_listed_as_partial_is_served(tmp_path):

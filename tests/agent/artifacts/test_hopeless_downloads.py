@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.lifecycle.holds import HoldKind
-from tests.agent.artifacts.test_holds import DATA
+from tests.agent.artifacts.stores import DATA
 from tests.agent.gossiping_fleet import member, serving, until, write
 from tests.agent.install.uploads import pushed
 from tests.support.rot import rot

@@ -11,7 +11,7 @@ from strew.protocol.messages import Invited
 from tests.agent.artifacts.lone_node import node as node
 from tests.agent.artifacts.lone_node import stored_in
 from tests.agent.artifacts.lone_node import without_retention as without_retention
-from tests.agent.artifacts.test_holds import DATA, manifest_of
+from tests.agent.artifacts.stores import DATA, manifest_of
 from tests.agent.gossiping_fleet import until
 from tests.support.rot import rot
 

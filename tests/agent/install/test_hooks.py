@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from strew.agent.install import hooks
 from strew.settings.hook import Hook
 from strew.tasks import in_thread
-from tests.agent.artifacts.test_holds import Stalling
+from tests.agent.artifacts.stores import Stalling
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.install.names import running
 

@@ -22,7 +22,7 @@ from strew.protocol.history import History, SavedHistory
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import Position
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_holds import manifest_of, put_all
+from tests.agent.artifacts.stores import manifest_of, put_all
 from tests.agent.install.names import A, B, C, index_of, record_of, short
 
 

@@ -14,7 +14,7 @@ from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.signing import Signatory
 from tests.agent.artifacts.lone_node import without_retention as without_retention
-from tests.agent.artifacts.test_holds import manifest_of
+from tests.agent.artifacts.stores import manifest_of
 from tests.agent.gossiping_fleet import member
 from tests.agent.install.uploads import STRANGER
 

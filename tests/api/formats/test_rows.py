@@ -22,7 +22,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import TAKEN_BACK_S, Publication
 from strew.protocol.releases import RELEASES_MAX, Deployment, Release, number_of
 from strew.telemetry.steps import at_once
-from tests.api.formats.test_releases import PEERS, named, node
+from tests.api.formats.makers import PEERS, named, node
 from tests.discovery.announce.makers import artifact_id
 
 ROLLOUT = (

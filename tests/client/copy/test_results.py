@@ -6,7 +6,7 @@ from strew.client.get.downloaded import Downloaded
 from strew.client.output.merge_lines import dry_run_lines
 from strew.errors import PartialError, UnavailableError
 from strew.store.merge.rules import Merged
-from tests.agent.artifacts.test_holds import manifest_of
+from tests.agent.artifacts.stores import manifest_of
 from tests.client.listening import Heard
 
 

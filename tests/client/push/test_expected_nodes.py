@@ -20,8 +20,8 @@ from strew.client.push.expected_nodes import ExpectedNodes
 from strew.client.release.wave_progress import WAIT_FOR_ALL, WaveProgress
 from strew.protocol.releases import HOOK_RUNS
 from strew.tracker.view.summaries import summary_of
-from tests.api.formats.test_releases import named
-from tests.api.formats.test_releases import node as machine
+from tests.api.formats.makers import named
+from tests.api.formats.makers import node as machine
 from tests.telemetry.boards import ARTIFACT, peer
 
 NOW_S = 100.0

@@ -22,8 +22,8 @@ from strew.client.tickets.ticket import Ticket
 from strew.content.reference import Address
 from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
 from strew.settings.config import load
+from tests.agent.artifacts.stores import manifest_of
 from tests.agent.artifacts.test_fetches import KEY
-from tests.agent.artifacts.test_holds import manifest_of
 from tests.client.listening import Heard
 from tests.mirrors.web_server import Source
 from tests.support.alone import LOCAL

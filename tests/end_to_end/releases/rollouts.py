@@ -1,9 +1,14 @@
 """The commands of a rollout, and what they leave on a machine."""
 
+import json
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
-from tests.end_to_end.releases.test_releases import wait_for, write
-from tests.support.machines import Fleet
+import pytest
+
+from tests.support.machines import Fleet, Machine
+from tests.support.processes import call
 
 GOOD = ("--run", "grep good $STREW_PATH")
 
@@ -31,3 +36,49 @@ def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
         (change["action"], change["reference"], change["token"] or change["source"] or "key")
         for change in reversed(fleet.result("show", "app", "--history")["changes"])
     ]
+
+
+@pytest.fixture
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path) as fleet:
+        yield fleet
+
+
+def write(folder: Path, text: str, name: str = "app.txt") -> Path:
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / name
+    path.write_text(text)
+    return path
+
+
+def lines(path: Path) -> list[str]:
+    return path.read_text().splitlines() if path.exists() else []
+
+
+def wait_for(fleet: Fleet, *words: str) -> tuple[int, dict[str, Any]]:
+    """Run a command that waits for the fleet, in this process; its exit code and last event."""
+    done = call(*words, "--json", env=fleet.env, cwd=fleet.folder)
+    return done.code, json.loads(done.out.splitlines()[-1])
+
+
+SIDE_BY_SIDE = ("--layout", "releases")
+
+
+def active(machine: Machine) -> str:
+    """What the link leads to; empty while there is none."""
+    path = machine.into / "app/current/app.txt"
+    return path.read_text() if path.exists() else ""
+
+
+def stage(fleet: Fleet, tag: str) -> str:
+    """Push a version to all machines without activating it; its artifact id."""
+    path = write(fleet.folder / f"input/{tag}", tag)
+    code, result = wait_for(fleet, "push", str(path), f"app:{tag}", "--stage", "--wait")
+    assert code == 0, result
+    return str(result["artifact"])
+
+
+def activate(fleet: Fleet, *words: str) -> dict[str, Any]:
+    code, result = wait_for(fleet, "activate", *words)
+    assert code == 0, result
+    return result

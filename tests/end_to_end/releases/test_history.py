@@ -4,8 +4,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.releases.rollouts import GOOD, changes, history, push, roll_back
-from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for, write
+from tests.end_to_end.releases.rollouts import (
+    GOOD,
+    SIDE_BY_SIDE,
+    active,
+    changes,
+    history,
+    push,
+    roll_back,
+    wait_for,
+    write,
+)
 from tests.support.machines import Fleet
 from tests.support.processes import call, until
 from tests.support.rot import rot

@@ -7,7 +7,7 @@ import pytest
 from strew.agent import process
 from strew.agent.install import following
 from strew.protocol.releases import HOOK_RUNS
-from tests.end_to_end.releases.test_releases import wait_for, write
+from tests.end_to_end.releases.rollouts import wait_for, write
 from tests.support.machines import Fleet
 from tests.support.processes import until
 

@@ -4,28 +4,20 @@ import asyncio
 import random
 import signal
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from strew import clocks
 from strew.agent.install.following import Follower
 from strew.agent.install.hooks import Hooks
-from tests.end_to_end.releases.rollouts import push, roll_back
-from tests.end_to_end.releases.test_releases import lines, wait_for, write
+from tests.end_to_end.releases.rollouts import fleet as fleet
+from tests.end_to_end.releases.rollouts import lines, push, roll_back, wait_for, write
 from tests.support.machines import Fleet
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 LAYOUTS = pytest.mark.parametrize("layout", ["flat", "releases"])
-
-
-@pytest.fixture
-def fleet(virtual, tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
-        yield fleet
 
 
 def roll_back_unheard(fleet: Fleet) -> None:

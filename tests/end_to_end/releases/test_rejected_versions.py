@@ -2,14 +2,14 @@
 
 import json
 import time
-from collections.abc import Iterable, Iterator
-from pathlib import Path
+from collections.abc import Iterable
 
 import pytest
 
 import strew
 from strew.content.manifest import Manifest
 from strew.store.chunks.copy import ReadableCopy
+from tests.end_to_end.releases.rollouts import fleet as fleet
 from tests.end_to_end.releases.tags import ends, node, push, runs
 from tests.support.machines import Fleet
 
@@ -17,12 +17,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.virtual, pytest.mark.guard("false su
 
 each_layout = pytest.mark.parametrize("layout", ["releases", "flat"])
 each_way = pytest.mark.parametrize("way", ["tracker", "no tracker"])
-
-
-@pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
-        yield fleet
 
 
 def start(fleet: Fleet, layout: str, way: str = "tracker", **options: str) -> None:

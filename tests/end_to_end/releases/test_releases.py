@@ -1,40 +1,24 @@
 """What a team does with a version after it has arrived: commands after an
 installation, versions side by side, activation of all machines at once, in waves, and back."""
 
-import json
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support.machines import Fleet, Machine
-from tests.support.processes import call, until
+from tests.end_to_end.releases.rollouts import (
+    SIDE_BY_SIDE,
+    activate,
+    active,
+    lines,
+    stage,
+    wait_for,
+    write,
+)
+from tests.end_to_end.releases.rollouts import fleet as fleet
+from tests.support.machines import Fleet
+from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-
-@pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
-        yield fleet
-
-
-def write(folder: Path, text: str, name: str = "app.txt") -> Path:
-    folder.mkdir(parents=True, exist_ok=True)
-    path = folder / name
-    path.write_text(text)
-    return path
-
-
-def lines(path: Path) -> list[str]:
-    return path.read_text().splitlines() if path.exists() else []
-
-
-def wait_for(fleet: Fleet, *words: str) -> tuple[int, dict[str, Any]]:
-    """Run a command that waits for the fleet, in this process; its exit code and last event."""
-    done = call(*words, "--json", env=fleet.env, cwd=fleet.folder)
-    return done.code, json.loads(done.out.splitlines()[-1])
 
 
 # --- commands after an installation --------------------------------------------------------------
@@ -135,28 +119,6 @@ def test_a_failed_command_runs_again_when_its_name_is_pushed_again(
 
 
 # --- versions side by side -----------------------------------------------------------------------
-
-SIDE_BY_SIDE = ("--layout", "releases")
-
-
-def active(machine: Machine) -> str:
-    """What the link leads to; empty while there is none."""
-    path = machine.into / "app/current/app.txt"
-    return path.read_text() if path.exists() else ""
-
-
-def stage(fleet: Fleet, tag: str) -> str:
-    """Push a version to all machines without activating it; its artifact id."""
-    path = write(fleet.folder / f"input/{tag}", tag)
-    code, result = wait_for(fleet, "push", str(path), f"app:{tag}", "--stage", "--wait")
-    assert code == 0, result
-    return str(result["artifact"])
-
-
-def activate(fleet: Fleet, *words: str) -> dict[str, Any]:
-    code, result = wait_for(fleet, "activate", *words)
-    assert code == 0, result
-    return result
 
 
 @pytest.mark.story

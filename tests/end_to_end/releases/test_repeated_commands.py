@@ -6,23 +6,23 @@ import signal
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.releases.rollouts import changes, history, push, roll_back
-from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for
+from tests.end_to_end.releases.rollouts import (
+    SIDE_BY_SIDE,
+    active,
+    changes,
+    history,
+    push,
+    roll_back,
+    wait_for,
+)
+from tests.end_to_end.releases.rollouts import fleet as fleet
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import call, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
-
-
-@pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
-        yield fleet
 
 
 def node(fleet: Fleet, name: str, *flags: str) -> Machine:

@@ -7,8 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.releases.rollouts import GOOD, history, push, roll_back
-from tests.end_to_end.releases.test_releases import SIDE_BY_SIDE, active, wait_for, write
+from tests.end_to_end.releases.rollouts import (
+    GOOD,
+    SIDE_BY_SIDE,
+    active,
+    history,
+    push,
+    roll_back,
+    wait_for,
+    write,
+)
 from tests.support.machines import Fleet
 from tests.support.processes import Done, call, until
 from tests.virtual.world import World

@@ -2,11 +2,11 @@
 
 import signal
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.end_to_end.releases.rollouts import fleet as fleet
 from tests.end_to_end.releases.tags import ends, node, push, runs
 from tests.support.machines import Fleet
 from tests.support.processes import until
@@ -14,12 +14,6 @@ from tests.support.processes import until
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
 LONG = 128 * "x"
-
-
-@pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
-        yield fleet
 
 
 def activated(fleet: Fleet) -> list[str]:

@@ -8,14 +8,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.end_to_end.releases.test_releases import (
-    SIDE_BY_SIDE,
-    activate,
-    fleet,
-    stage,
-    wait_for,
-    write,
-)
+from tests.end_to_end.releases.rollouts import SIDE_BY_SIDE, activate, fleet, stage, wait_for, write
 from tests.support.machines import Api, Fleet
 from tests.support.processes import call, until
 

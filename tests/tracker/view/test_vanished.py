@@ -9,7 +9,7 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import Deployment, Release, ReleaseState
 from strew.tracker.view import vanished
 from strew.tracker.view.vanished import FELL_SILENT, lost_in_activations
-from tests.api.formats.test_releases import PEERS, named, node
+from tests.api.formats.makers import PEERS, named, node
 
 
 @pytest.mark.parametrize(
