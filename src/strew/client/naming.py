@@ -6,16 +6,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import UPLOAD_MAX_S
-from strew.client.fleet.waiting import NO_ANSWER, retrying
+from strew.client.fleet.waiting import Retry, retrying
 from strew.client.machine.key_lookup import key_unless_token
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
@@ -44,11 +43,9 @@ PUBLISH_WITHIN_S = 20.0
 """Time for the origin to announce the artifact to the tracker: at once, or 5 s after the last
 one."""
 
-PUBLISH_PAUSES = Backoff(0.1, 0.1)
+_UNACCEPTED = Retry((UnavailableError,), PUBLISH_WITHIN_S, pauses=Backoff(0.1, 0.1))
 
 DATABASE_PAUSES = Backoff(1.0, 1.0)
-
-_T = TypeVar("_T")
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
@@ -96,7 +93,7 @@ async def publish(
     with contextlib.suppress(NotFoundError):
         present = await client.resolve(name)
     # even if the name exists: a tracker that lost its state knows names from nodes, not manifests
-    await until_accepted(partial(client.put_manifest, artifact, raw), out)
+    await retrying(partial(client.put_manifest, artifact, raw), *publishing(out))
 
     async def attempt() -> PublishedName:
         requested_s = asyncio.get_running_loop().time()
@@ -107,26 +104,18 @@ async def publish(
             record = await _signed(client, name, artifact, present, signatory, upload_s, replaces)
         return PublishedName(record, None if record == present else requested_s)
 
-    return await until_accepted(attempt, out)
+    return await retrying(attempt, *publishing(out))
 
 
-async def until_accepted(attempt: Callable[[], Awaitable[_T]], out: Listener | None) -> _T:
-    """Repeat a change of names until it is accepted: for PUBLISH_WITHIN_S, and for as long as the
-    tracker has no database. Raises UnavailableError."""
-    has_warned = False
+def publishing(out: Listener | None) -> tuple[Retry, Retry]:
+    """The rules for a change of names. It is repeated for as long as the tracker has no database,
+    and after that for PUBLISH_WITHIN_S."""
 
-    def on_error(error: StrewError) -> None:
-        nonlocal has_warned
-        if isinstance(error, DatabaseAwayError):
-            if out is not None and not has_warned:
-                out.warn(f"waiting to publish: {error}")
-            has_warned = True
-            raise error  # PUBLISH_WITHIN_S begins anew when the database is back
+    def warn(error: StrewError, failures: int) -> None:
+        if out is not None and failures == 1:
+            out.warn(f"waiting to publish: {error}")
 
-    with_database = partial(
-        retrying, attempt, NO_ANSWER, PUBLISH_WITHIN_S, pauses=PUBLISH_PAUSES, on_error=on_error
-    )
-    return await retrying(with_database, (DatabaseAwayError,), math.inf, pauses=DATABASE_PAUSES)
+    return Retry((DatabaseAwayError,), math.inf, pauses=DATABASE_PAUSES, on_error=warn), _UNACCEPTED
 
 
 async def keep_published(
@@ -159,7 +148,7 @@ async def keep_published(
         return True
 
     with contextlib.suppress(UnavailableError):
-        if await retrying(is_accepted, NO_ANSWER, PUBLISH_WITHIN_S, pauses=PUBLISH_PAUSES):
+        if await retrying(is_accepted, _UNACCEPTED):
             return
     try:
         await client.withdraw(name, draft=True)  # its last record, also if it is withdrawn

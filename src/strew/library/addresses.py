@@ -15,7 +15,8 @@ from strew.client.access import Access
 from strew.client.chunks.reader import GoneError
 from strew.client.connection import Found, trackers_of
 from strew.client.deadlines import Deadline
-from strew.client.versions.finding import find_version, patiently
+from strew.client.fleet.waiting import retrying
+from strew.client.versions.finding import find_version, outage_of
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
 from strew.content.name_patterns import parse_pattern
 from strew.content.reference import (
@@ -160,7 +161,7 @@ async def first_found(
         raise errors[-1]
 
     likely = [meaning.reference for meaning in meanings if not meaning.is_unlikely]
-    return await patiently(attempt, trackers_of(settings, likely[-1]), limit)
+    return await retrying(attempt, outage_of(trackers_of(settings, likely[-1]), limit))
 
 
 async def version_found(text: str, settings: Settings, limit: Deadline) -> tuple[Reference, Found]:

@@ -18,10 +18,11 @@ from strew.api.formats.places import signature_of
 from strew.client.access import Access
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline
+from strew.client.fleet.waiting import retrying
 from strew.client.machine.local_nodes import OnDisk
 from strew.client.read.reading import FileReading, Located, find_on_disk, locate
 from strew.client.remote_sources import Import
-from strew.client.versions.finding import patiently
+from strew.client.versions.finding import outage_of
 from strew.content.digest import ArtifactId
 from strew.content.reference import LINK_PREFIX
 from strew.errors import UsageError
@@ -279,7 +280,7 @@ async def _read_model(settings: Settings, ref: str, out: Reporter, limit: Deadli
         async with connected(structs.replace(settings, fleet_key=key.text)) as origin:
             return await Import(origin, ref).finish(out)
 
-    return await patiently(read, settings.at, limit)
+    return await retrying(read, outage_of(settings.at, limit))
 
 
 def open(

@@ -31,9 +31,10 @@ from strew.client.access import Access
 from strew.client.chunks.reader import GoneError, gone
 from strew.client.connection import Found
 from strew.client.deadlines import Deadline
+from strew.client.fleet.waiting import retrying
 from strew.client.read.reading import Located, locate
 from strew.client.read.tree import NoEntryError
-from strew.client.versions.finding import ask_fleet, patiently
+from strew.client.versions.finding import ask_fleet, outage_of
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
 from strew.errors import NotFoundError, StrewError
@@ -287,7 +288,9 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         names = partial(ask_fleet, Access.of(settings), lambda client: client.names())
 
         async def work(_out: Reporter, limit: Deadline) -> list[str]:
-            return [record.reference for record in await patiently(names, settings.at, limit)]
+            return [
+                record.reference for record in await retrying(names, outage_of(settings.at, limit))
+            ]
 
         return Operation(work).run()
 

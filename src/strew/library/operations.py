@@ -21,6 +21,7 @@ from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet.away import Demand
 from strew.client.fleet.status import reference_in, transfer_status
 from strew.client.fleet.volumes import ask_for_pods, warn_of_pods
+from strew.client.fleet.waiting import retrying
 from strew.client.get.arrival import arrival, published
 from strew.client.get.get import Got, getting_unless_recorded
 from strew.client.get.request import REPAIRING, Get, Wording
@@ -30,7 +31,7 @@ from strew.client.push.request import Push, is_path, times_of
 from strew.client.release.activate import Activate, run_activate
 from strew.client.release.removal import Removal
 from strew.client.release.waves import parse_share, parse_waves
-from strew.client.versions.finding import find_current, patiently
+from strew.client.versions.finding import find_current, outage_of
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.image import is_image_address
 from strew.content.name_patterns import matches
@@ -257,7 +258,9 @@ def push(
     )
 
     async def work(out: Reporter, limit: Deadline) -> Pushed:
-        await patiently(partial(run_push, request, settings, out, limit), settings.at, limit)
+        await retrying(
+            partial(run_push, request, settings, out, limit), outage_of(settings.at, limit)
+        )
         return result_of(out.facts(), Pushed)
 
     return Operation(work, progress, timeout)
@@ -320,7 +323,9 @@ def activate(
     )
 
     async def work(out: Reporter, limit: Deadline) -> Activated:
-        await patiently(partial(run_activate, request, settings, out, limit), settings.at, limit)
+        await retrying(
+            partial(run_activate, request, settings, out, limit), outage_of(settings.at, limit)
+        )
         return result_of(out.facts(), Activated)
 
     return Operation(work, None, timeout)
@@ -360,7 +365,7 @@ def status(
         text, own = ref, settings
         if ref.startswith(LINK_PREFIX) or ("://" not in ref and ref.count(":") > 1):
             text, own = await version_meant(ref, settings, limit)
-        return await patiently(partial(ask, text, own), own.at, limit)
+        return await retrying(partial(ask, text, own), outage_of(own.at, limit))
 
     return Operation(work, None, timeout)
 
@@ -421,7 +426,7 @@ def wait_for(
             if not pattern:
                 return await version_found(ref, settings, limit)
             current = partial(find_current, Access.of(settings), pattern)
-            found = await patiently(current, settings.at, limit)
+            found = await retrying(current, outage_of(settings.at, limit))
             return found.artifact, found
 
         reference, found = await published(find, is_wanted, outlasts_outages=after is not None)
@@ -467,7 +472,9 @@ def list_names(
             names = sorted(await client.names(), key=lambda record: record.version)
         return [_published(record) for record in names if matches(pattern, record.reference)]
 
-    return Operation(lambda _out, limit: patiently(ask, settings.at, limit), None, timeout)
+    return Operation(
+        lambda _out, limit: retrying(ask, outage_of(settings.at, limit)), None, timeout
+    )
 
 
 def remove(
@@ -508,7 +515,7 @@ def remove(
         return _published(present)
 
     async def work(out: Reporter, limit: Deadline) -> Published:
-        return await patiently(partial(ask, out), settings.at, limit)
+        return await retrying(partial(ask, out), outage_of(settings.at, limit))
 
     return Operation(work, None, timeout)
 

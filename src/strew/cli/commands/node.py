@@ -9,7 +9,7 @@ from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import joining_key, once_fleet_runs
+from strew.cli.inputs.credentials import fleet_start, joining_key
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -32,6 +32,7 @@ from strew.cli.service import (
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import HAND_MADE, dashboard_lines, welcome_lines
+from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_loopback, record_address
 from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
@@ -92,7 +93,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
             out.note(f"starting without the join token: {found.deleted_token!r} does not exist")
         # after the folder is locked and writable, because a join token can be used only once
         if settings.join:
-            key = await once_fleet_runs(partial(joining_key, found), settings, out)
+            key = await retrying(partial(joining_key, found), fleet_start(settings, out))
         else:
             key = serving_key(settings)
         reports = TransferReports(out)

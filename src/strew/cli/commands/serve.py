@@ -25,7 +25,7 @@ from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import join_as_tracker, once_fleet_runs
+from strew.cli.inputs.credentials import fleet_start, join_as_tracker
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -56,6 +56,7 @@ from strew.cli.views.join_commands import (
 )
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
+from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_local, is_loopback, record_address
 from strew.client.machine.key_lookup import KEY_FILE, serving_key
 from strew.content.reference import Address
@@ -120,7 +121,7 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
         join = partial(join_as_tracker, dataclasses.replace(found, settings=settings))
-        await once_fleet_runs(join, settings, out)
+        await retrying(join, fleet_start(settings, out))
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
             reports = TransferReports(out)

@@ -1,16 +1,15 @@
 """Finds the fleet key of a machine that joins, and the admin token of a command."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial, reduce
 from pathlib import Path
-from typing import TypeVar
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected_by_token, connected_to
-from strew.client.fleet.waiting import TRACKER_S, retrying
+from strew.client.fleet.waiting import Retry
 from strew.client.machine.data_folders import (
     default_folders,
     folders_listening_at,
@@ -48,29 +47,22 @@ from strew.settings.settings import Settings
 
 _JOIN_PAUSES = Backoff(0.1, 2.0)
 
-_T = TypeVar("_T")
-
 _log = Logger(__name__)
 
 
-async def once_fleet_runs(join: Callable[[], Awaitable[_T]], settings: Settings, out: Output) -> _T:
-    """The result of `join`, which is repeated for TRACKER_S if no process of --join runs yet. One
-    on this machine may start at the same time, and has not made its key then."""
-    is_waiting = False
+def fleet_start(settings: Settings, out: Output) -> Retry:
+    """The rule for joining a fleet in which no process of --join runs yet. One on this machine may
+    start at the same time, and has not made its key then."""
 
-    def on_error(error: StrewError) -> None:
-        nonlocal is_waiting
-        if is_waiting:
+    def on_error(error: StrewError, failures: int) -> None:
+        if failures > 1 or not isinstance(error, ConfigurationError):
             return
-        if isinstance(error, ConfigurationError) and not (
-            settings.join and all(is_local(seed) and not listens(seed) for seed in settings.join)
-        ):
+        seeds = settings.join
+        if not (seeds and all(is_local(seed) and not listens(seed) for seed in seeds)):
             raise error
-        is_waiting = True
-        out.warn(f"{error.message}: trying again for {TRACKER_S:.0f} s")
 
     errors = (NoAnswerError, ConfigurationError)
-    return await retrying(join, errors, pauses=_JOIN_PAUSES, on_error=on_error)
+    return Retry(errors, pauses=_JOIN_PAUSES, warn=out.warn, on_error=on_error)
 
 
 async def joining_key(found: Configuration) -> FleetKey:

@@ -22,7 +22,7 @@ from strew.client.chunks.request_window import RequestWindow
 from strew.client.chunks.requests import ChunkRequests
 from strew.client.chunks.unpacker import RECORDS_MAX, Unpacker
 from strew.client.connection import Found
-from strew.client.fleet.waiting import retrying
+from strew.client.fleet.waiting import Retry, retrying
 from strew.client.machine.data_folders import is_local
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
@@ -231,8 +231,8 @@ class ChunkReader:
             holders.listed_until_s = min(holders.listed_until_s, clocks.monotonic_s() + RETRY_S)
             raise _NobodySentError(f"no machine sent chunk {index}")
 
-        pauses = Backoff(RETRY_S, RETRY_S)
-        sender = await retrying(from_any, (_NobodySentError,), math.inf, pauses=pauses)
+        rule = Retry((_NobodySentError,), math.inf, pauses=Backoff(RETRY_S, RETRY_S))
+        sender = await retrying(from_any, rule)
         size_bytes = wanted_bytes or self.manifest.length(index)
         self.fetched_bytes += size_bytes
         self.origin_bytes += size_bytes * self._is_origin(sender)

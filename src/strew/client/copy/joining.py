@@ -30,7 +30,7 @@ from strew.client.tickets.fleet import (
     hosts_of,
     joined,
     reach_at_once,
-    reach_patiently,
+    reach_member,
 )
 from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId
@@ -99,7 +99,7 @@ class Joining:
             if contact := await reach_at_once(others, ticket.artifact, clients):
                 return contact
         tunnel = await self._tunnel.address()
-        reached = await reach_patiently([tunnel], ticket.artifact, clients)
+        reached = await reach_member([tunnel], ticket.artifact, clients)
         if isinstance(reached, Contact):
             return reached._replace(is_tunnel=True)
         cause = reached.message.replace(str(tunnel), tunnel.host)  # each host has another port

@@ -146,26 +146,21 @@ class Logins:
 
     async def _session(self, host: Host, script: bytes, stack: AsyncExitStack) -> Session:
         """Log in and run a script, again and again while sshd drops the connection."""
-        failures = count(1)
 
         async def attempt() -> Session:
             async with self._login_slot():
                 login = session_with(self._shell, host.name, script, self._questions, host.warn)
                 return await stack.enter_async_context(login)
 
-        def limit_tries(error: StrewError) -> None:
+        def limit_tries(error: StrewError, failures: int) -> None:
             assert isinstance(error, BusyError)
-            if next(failures) >= (ASKING_TRIES if error.has_asked else LOGIN_TRIES):
+            if failures >= (ASKING_TRIES if error.has_asked else LOGIN_TRIES):
                 raise error
 
-        return await waiting.retrying(
-            attempt,
-            (BusyError,),
-            math.inf,
-            pauses=LOGIN_PAUSES,
-            rng=self._rng,
-            on_error=limit_tries,
+        rule = waiting.Retry(
+            (BusyError,), math.inf, pauses=LOGIN_PAUSES, rng=self._rng, on_error=limit_tries
         )
+        return await waiting.retrying(attempt, rule)
 
     @asynccontextmanager
     async def _login_slot(self) -> AsyncIterator[None]:

@@ -60,7 +60,7 @@ async def follow_board(
         retried = FAILOVER
         yield board
         if has_changes:
-            with suppress(*FAILOVER):
+            with suppress(*FAILOVER.errors):
                 async for changed in _changes(client, artifact, board):
                     yield changed
         await asyncio.sleep(RECONNECT_S if has_changes else POLL_EVERY_S)

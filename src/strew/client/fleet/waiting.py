@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from itertools import count
 from random import Random
 from typing import Final, Generic, TypeVar
@@ -76,55 +76,87 @@ files, and the disk may still be busy with the copy."""
 
 # --- asking --------------------------------------------------------------------------------------
 
-Errors = tuple[type[StrewError], ...]
-
-NO_ANSWER: Final[Errors] = (UnavailableError,)
-FAILOVER: Final[Errors] = (UnavailableError, NotFoundError)
-"""The errors after which a request is repeated during a failover. A tracker that takes over from
-another one may not know the artifact yet."""
-
 _TRACKER_PAUSES: Final = Backoff(0.05, 0.5)
 
 
-async def retrying(
-    request: Callable[[], Awaitable[_T]],
-    errors: Errors = NO_ANSWER,
-    within_s: float | None = None,
-    *,
-    pauses: Backoff = _TRACKER_PAUSES,
-    rng: Random | None = None,
-    on_error: Callable[[StrewError], None] = lambda _: None,
-) -> _T:
-    """The result of a request, which is repeated after these errors, by default for TRACKER_S. Then
-    its last error is raised. `on_error` gets each of them first, and may raise to give up early.
-    With `rng` the pauses have jitter."""
-    now = asyncio.get_running_loop().time
-    until_s, failures = now() + (TRACKER_S if within_s is None else within_s), 0
+@dataclass(frozen=True, slots=True, eq=False)
+class Retry:
+    """A rule of `retrying`: after which errors a request is repeated, and for how long."""
+
+    errors: tuple[type[StrewError], ...]
+    within_s: float | None = None
+    """None stands for TRACKER_S."""
+    _: KW_ONLY
+    tries_min: int = 1
+    pauses: Backoff = _TRACKER_PAUSES
+    rng: Random | None = None
+    """Gives the pauses jitter."""
+    warn: Callable[[str], None] | None = None
+    """Is told of the first error, and for how long the request is repeated."""
+    on_error: Callable[[StrewError, int], None] = lambda _error, _count: None
+    """Gets each error and its number, counted from 1. It may raise to give up early."""
+    recover: Callable[[], Awaitable[object]] | None = None
+    """Runs after each pause. Its errors end the request."""
+    on_answer: Callable[[], None] = lambda: None
+    """Is called when the request has its result, or ends with NotFoundError."""
+
+
+ONCE: Final = Retry(())
+NO_ANSWER: Final = Retry((UnavailableError,))
+FAILOVER: Final = Retry((UnavailableError, NotFoundError))
+"""A tracker that takes over from another one may not know the artifact yet."""
+
+
+async def retrying(request: Callable[[], Awaitable[_T]], *rules: Retry) -> _T:
+    """The result of a request, which is repeated by the first rule that names its error. The
+    default is NO_ANSWER. When the time of that rule is over, the error is raised. The time counts
+    from the first attempt, and anew after an error of another rule."""
+    rules, now = rules or (NO_ANSWER,), asyncio.get_running_loop().time
+    failures, since_s = dict.fromkeys(rules, 0), dict.fromkeys(rules, now())
     while True:
         try:
-            return await request()
-        except errors as error:
-            on_error(error)
-            if now() > until_s:
+            result = await request()
+        except StrewError as error:
+            rule = next((rule for rule in rules if isinstance(error, rule.errors)), None)
+            if rule is None:
+                if isinstance(error, NotFoundError):
+                    _note_answer(rules)
                 raise
-        failures += 1
-        await asyncio.sleep(pauses.pause_s(failures, rng))
+            failures[rule] += 1
+            rule.on_error(error, failures[rule])
+            within_s = TRACKER_S if rule.within_s is None else rule.within_s
+            if rule.warn is not None and failures[rule] == 1:
+                limit = "until the deadline" if math.isinf(within_s) else f"for {within_s:.0f} s"
+                rule.warn(f"{error.message}: trying again {limit}")
+            if now() > since_s[rule] + within_s and failures[rule] >= rule.tries_min:
+                raise
+        else:
+            _note_answer(rules)
+            return result
+        await asyncio.sleep(rule.pauses.pause_s(failures[rule], rule.rng))
+        if rule.recover is not None:
+            await rule.recover()
+        since_s |= {other: now() for other in rules if other is not rule}
+
+
+def _note_answer(rules: Iterable[Retry]) -> None:
+    for rule in rules:
+        rule.on_answer()
 
 
 async def poll(
     request: Callable[[], Awaitable[_T]],
     pauses: Callable[[_T], Backoff],
-    errors: Errors = NO_ANSWER,
+    rule: Retry = NO_ANSWER,
     *,
     wake: asyncio.Event | None = None,
-    within_s: float | None = None,
 ) -> AsyncIterator[_T]:
     """Yield the result of a request again and again; see `retrying`. `pauses` gets each result, as
     large reports are asked for less often. Setting `wake` ends a pause."""
     wake = wake or asyncio.Event()
     for number in count(1):
         wake.clear()
-        report = await retrying(request, errors, within_s)
+        report = await retrying(request, rule)
         yield report
         with suppress(TimeoutError):
             async with asyncio.timeout(pauses(report).pause_s(number)):

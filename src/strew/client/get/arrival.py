@@ -15,14 +15,14 @@ from strew.api.formats.places import signature_of
 from strew.client.access import OUTAGE, Access
 from strew.client.connection import Found
 from strew.client.deadlines import Deadline, Reached
-from strew.client.fleet.waiting import START_S, retrying
+from strew.client.fleet.waiting import START_S, Retry, retrying
 from strew.client.get.download_folder import store_folder_for, target_lock
 from strew.client.get.get import getting_unless_recorded
 from strew.client.get.held_versions import HeldVersion
 from strew.client.get.request import Get
 from strew.client.machine.local_nodes import OnDisk, place_at
 from strew.client.output.listener import Listener, TransferListener, TransferState
-from strew.client.versions.finding import find_manifest, patiently
+from strew.client.versions.finding import find_manifest, outage_of
 from strew.client.versions.records import (
     is_downloaded,
     is_unchanged,
@@ -71,7 +71,7 @@ async def published(
         return reference, found
 
     errors = (NotFoundError, *OUTAGE) if outlasts_outages else (NotFoundError,)
-    return await retrying(wanted, errors, math.inf, pauses=NAME_PAUSES)
+    return await retrying(wanted, Retry(errors, math.inf, pauses=NAME_PAUSES))
 
 
 async def arrival(
@@ -83,7 +83,7 @@ async def arrival(
     settings = access.settings
     limit.reached = lambda: Reached(f"{found.shown} has not arrived")
     finding = partial(find_manifest, access, found)
-    manifest = await patiently(finding, settings.at, limit)
+    manifest = await retrying(finding, outage_of(settings.at, limit))
     held = HeldVersion(settings, name_of(found.reference), manifest)
     try:
         with as_disk_errors("keep a version at", held.root):

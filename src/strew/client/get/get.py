@@ -10,8 +10,8 @@ from strew.client.access import Access
 from strew.client.chunks.reader import FETCHING_S, chunk_reader
 from strew.client.connection import Found, may_restart
 from strew.client.deadlines import Deadline
-from strew.client.fleet.patience import until_answered
-from strew.client.fleet.waiting import RESTART_S
+from strew.client.fleet.patience import no_answer
+from strew.client.fleet.waiting import RESTART_S, retrying
 from strew.client.get.download import Job
 from strew.client.get.downloaded import Downloaded
 from strew.client.get.http_method import HttpMethod
@@ -21,7 +21,7 @@ from strew.client.get.request import Get, target_for
 from strew.client.machine.state_folder import short_digest
 from strew.client.output.listener import Listener
 from strew.client.tickets.ticket import parse_ticket
-from strew.client.versions.finding import patiently
+from strew.client.versions.finding import outage_of
 from strew.client.versions.records import remember_name, remembered_manifest
 from strew.content.manifest import Manifest
 from strew.content.reference import Link, Name, is_ticket, parse_reference
@@ -75,8 +75,9 @@ async def getting_patiently(
     """Like `getting`, but outlast an outage of the tracker."""
     request = replace(request, has_deadline=limit is not None and limit.within_s is not None)
     async with AsyncExitStack() as running:
-        yield await patiently(
-            lambda: running.enter_async_context(getting(request, settings, out)), settings.at, limit
+        yield await retrying(
+            lambda: running.enter_async_context(getting(request, settings, out)),
+            outage_of(settings.at, limit),
         )
 
 
@@ -143,7 +144,7 @@ async def _find_published(
     find = partial(request.procedure.find, access, reference)
     is_name = isinstance(reference, Name | Link)
     if request.waits_for_restart and is_name and any(map(may_restart, access.settings.at)):
-        find = partial(until_answered, find, out, RESTART_S)
+        find = partial(retrying, find, no_answer(out, RESTART_S))
     found, manifest = await find()
     return await running.enter_async_context(method_for(access, found, manifest))
 

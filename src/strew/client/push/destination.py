@@ -1,11 +1,11 @@
 """Where a push publishes its name, and how its steps outlast an outage of the tracker."""
 
-import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -14,7 +14,8 @@ from strew.api.client.connection import NoAnswerError, StoppingError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import CheckReport, CheckRequest
 from strew.client.fleet import waiting
-from strew.client.fleet.patience import until_answered
+from strew.client.fleet.patience import no_answer
+from strew.client.fleet.waiting import ONCE, Retry, retrying
 from strew.client.output.listener import Listener
 from strew.content.paths import display_name
 from strew.content.reference import Name
@@ -29,18 +30,9 @@ later."""
 STOPPING_PAUSE_S = 0.5
 """The pause before a tracker is asked again that has said that it is stopping."""
 
+_AT_ONCE = Backoff(0.0, 0.0)
+
 _T = TypeVar("_T")
-
-
-class OutagePolicy(Protocol):
-    """Runs a step of a push, and decides whether to repeat it while no tracker answers."""
-
-    def __call__(self, work: Callable[[], Awaitable[_T]], /) -> Awaitable[_T]: ...
-
-
-def try_once(work: Callable[[], Awaitable[_T]]) -> Awaitable[_T]:
-    """Run a step without repeating it: the `OutagePolicy` of a push without a deadline."""
-    return work()
 
 
 class PushDestination(msgspec.Struct, frozen=True):
@@ -52,43 +44,40 @@ class PushDestination(msgspec.Struct, frozen=True):
     signatory: Signatory | None
     """The keys that sign on this machine; None if the tracker signs."""
     out: Listener
-    outage_policy: OutagePolicy = try_once
+    outage: Retry = ONCE
+    """The rule for a tracker that gives no answer; only a push with a deadline has one."""
 
     async def at_one_tracker(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """Run `work` at the present tracker, under the outage policy. Raises MovedError if another
+        """Run `work` at the present tracker, under the rule `outage`. Raises MovedError if another
         tracker takes over."""
-        return await self.outage_policy(lambda: work(bound(self.tracker)))
+        return await retrying(lambda: work(bound(self.tracker)), self.outage)
 
-    async def outlast_failovers(self, work: Callable[[], Awaitable[_T]]) -> _T:
-        """Run `work`, and begin it again whenever another tracker takes over."""
+    def failovers(self) -> Retry:
+        """The rule by which a step begins again whenever another tracker takes over."""
 
-        def warn(moved: StrewError) -> None:
+        def warn(moved: StrewError, _: int) -> None:
             self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
-        return await waiting.retrying(
-            work, (MovedError,), math.inf, pauses=Backoff(0.0, 0.0), on_error=warn
-        )
+        return Retry((MovedError,), math.inf, pauses=_AT_ONCE, on_error=warn)
 
-    async def outlast_restarts(
-        self, work: Callable[[], Awaitable[_T]], has_waited: Callable[[], bool] = lambda: False
-    ) -> _T:
-        """Run `work`, and begin it again after the tracker has restarted. Raises NoAnswerError if
-        the tracker stays away for TRACKER_S, or goes too often, or if `work` `has_waited` for it
-        already."""
-        # Not `retrying`, whose time counts from the first attempt: an upload may take hours.
-        restarts, paused_s = 0, 0.0
-        while True:
-            try:
-                return await work()
-            except NoAnswerError as error:
-                if has_waited() or restarts == RESTARTS_MAX or paused_s >= waiting.TRACKER_S:
-                    raise
-                if isinstance(error, StoppingError):
-                    await asyncio.sleep(STOPPING_PAUSE_S)
-                    paused_s += STOPPING_PAUSE_S
-                else:
-                    restarts += 1
-                await until_answered(self._require_answer, self.out, waiting.TRACKER_S)
+    def restarts(self, has_waited: Callable[[], bool] = lambda: False) -> tuple[Retry, Retry]:
+        """The rules by which a step begins again after the tracker has restarted. The step fails if
+        the tracker stays away for TRACKER_S, or goes too often, or if it `has_waited` already."""
+        answered = partial(retrying, self._require_answer, no_answer(self.out, waiting.TRACKER_S))
+
+        def rule(kind: type[StrewError], retries: float, pauses: Backoff) -> Retry:
+            def limit(error: StrewError, failures: int) -> None:
+                if has_waited() or failures > retries:
+                    raise error
+
+            # The attempts are counted, and not their time, because an upload may take hours.
+            return Retry((kind,), math.inf, pauses=pauses, on_error=limit, recover=answered)
+
+        stopping = Backoff(STOPPING_PAUSE_S, STOPPING_PAUSE_S)
+        return (
+            rule(StoppingError, waiting.TRACKER_S / STOPPING_PAUSE_S, stopping),
+            rule(NoAnswerError, RESTARTS_MAX, _AT_ONCE),
+        )
 
     async def _require_answer(self) -> None:
         with suppress(DeniedError):  # that is an answer, and the push may sign with another key

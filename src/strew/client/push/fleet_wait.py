@@ -80,7 +80,7 @@ class FleetWait:
         *,
         has_deadline: bool,
     ) -> None:
-        self._tracker_s = math.inf if has_deadline else None
+        self._outage = waiting.Retry(waiting.NO_ANSWER.errors, math.inf if has_deadline else None)
         """How long a tracker that does not answer is waited for; None is the usual time."""
         self._pushing = pushing
         self._goal = goal
@@ -227,9 +227,7 @@ class FleetWait:
         async with Tasks() as tasks:
             events = tasks.submit(_follow_events(client, artifact, seems_over), name="waiting")
             ask = partial(self._update, client)
-            async for report in waiting.poll(
-                ask, pauses, wake=seems_over, within_s=self._tracker_s
-            ):
+            async for report in waiting.poll(ask, pauses, self._outage, wake=seems_over):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
                 self._note_activations()
@@ -243,7 +241,7 @@ class FleetWait:
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
                 elif not (is_done or str(name) in report.references):
                     self._replaced = await waiting.retrying(
-                        partial(fate_of, client, name, artifact), within_s=self._tracker_s
+                        partial(fate_of, client, name, artifact), self._outage
                     )
                 if is_over or self._replaced:
                     break
@@ -262,9 +260,7 @@ class FleetWait:
     async def _note_limits(self, client: NodeClient, report: SwarmReport) -> None:
         """Name the rate limits of the sites that take part, once."""
         if sites := {node.site for node in report.nodes if node.site}:
-            limited = await waiting.retrying(
-                partial(limited_sites, client), within_s=self._tracker_s
-            )
+            limited = await waiting.retrying(partial(limited_sites, client), self._outage)
             for line in limit_lines(site for site in limited if site.name in sites):
                 self._out.note(line)
             self._limits_due_s = math.inf

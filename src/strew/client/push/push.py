@@ -19,11 +19,12 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
 from strew.client.connection import connected
 from strew.client.deadlines import Deadline
-from strew.client.fleet.patience import for_restart, until_answered
+from strew.client.fleet.patience import for_restart, no_answer
+from strew.client.fleet.waiting import ONCE, Retry, retrying
 from strew.client.naming import own_signatory
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, one_line, savings
-from strew.client.push.destination import OutagePolicy, PushDestination, check_name, try_once
+from strew.client.push.destination import PushDestination, check_name
 from strew.client.push.empty_source import EmptySourceCheck
 from strew.client.push.goals import ActivationGoal, ImageGoal, PushGoal, StagingGoal
 from strew.client.push.images import name_for, withdraw_outdated
@@ -65,10 +66,10 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
     signatory = own_signatory(settings)  # first, as the key file may be missing
     ask = partial(check_name, name=name, signatory=signatory)
     async with (
-        _connected(request, settings, ask, out, limit) as (tracker, outage_policy),
+        _connected(request, settings, ask, out, limit) as (tracker, outage),
         AsyncExitStack() as stack,
     ):
-        to = PushDestination(tracker, name, signatory, out, outage_policy)
+        to = PushDestination(tracker, name, signatory, out, outage)
         goal = await _staging_goal(to) if request.stage else ActivationGoal(to, settings)
         source, advice = await _open_source(request, settings, to, limit, stack)
         ending = _ending(request, to, goal, limit)
@@ -96,9 +97,9 @@ async def _push_image(
     wave = WaveRule.parse(request.wave) if request.wave is not None else None
     signatory = own_signatory(settings)
     connecting = _connected(request, settings, NodeClient.nodes, out, limit)
-    async with connecting as (tracker, outage_policy):
+    async with connecting as (tracker, outage):
         name = await name_for(tracker, image, zone, wave, out)
-        to = PushDestination(tracker, name, signatory, out, outage_policy)
+        to = PushDestination(tracker, name, signatory, out, outage)
         source, goal = ImageSource(image, given, to, limit), ImageGoal(to, given)
         ending = _ending(request, to, goal, limit)
         priority = PriorityRequest(background=False, pack=settings.pack)
@@ -121,13 +122,13 @@ async def _connected(
     ask: Callable[[NodeClient], Awaitable[object]],
     out: Listener,
     limit: Deadline,
-) -> AsyncIterator[tuple[NodeClient, OutagePolicy]]:
-    """Connect to a tracker, and choose the policy for its outages. A push that waits for machines
+) -> AsyncIterator[tuple[NodeClient, Retry]]:
+    """Connect to a tracker, and choose the rule for its outages. A push that waits for machines
     until a deadline also waits that long until a tracker answers `ask`. Any other push waits for
     the time of a restart."""
     if not request.waits or limit.within_s is None:
         async with connected(settings, waits=for_restart(out)) as tracker:
-            yield tracker, try_once
+            yield tracker, ONCE
         return
     async with AsyncExitStack() as stack:
 
@@ -137,13 +138,13 @@ async def _connected(
             await ask(tracker)
             return tracker
 
-        yield await until_answered(connect, out), lambda work: until_answered(work, out)
+        yield await retrying(connect, no_answer(out)), no_answer(out)
 
 
 async def _staging_goal(to: PushDestination) -> StagingGoal:
     """Build the goal of --stage. Raises ConfigurationError if a machine cannot stage a version."""
     require = partial(require_staging, to.tracker, to.name, to.out, "push without --stage")
-    await to.outlast_restarts(require)
+    await retrying(require, *to.restarts())
     return StagingGoal(to)
 
 

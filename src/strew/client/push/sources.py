@@ -11,6 +11,7 @@ from strew.api.client.failover import bound
 from strew.api.formats.values import CheckReport, PriorityRequest
 from strew.client.access import member_key
 from strew.client.deadlines import Deadline
+from strew.client.fleet.waiting import retrying
 from strew.client.machine.temp_folder import size_of_input, temporary_folder
 from strew.client.output.listener import Listener
 from strew.client.push.destination import PushDestination, check, check_name
@@ -130,7 +131,7 @@ async def local_source(
             await member_key(settings, tracker, UPLOADING)
             return report
 
-        return await to.outlast_restarts(ask)
+        return await retrying(ask, *to.restarts())
 
     source = request.source
     need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
@@ -155,7 +156,8 @@ async def local_source(
             async with ingested(path, folder / "store", out, kept, known=known) as ingest:
                 await early.aclose()
                 if ingest.unfinished:
-                    await to.outlast_restarts(partial(require_not_shorter, tracker, name, ingest))
+                    require = partial(require_not_shorter, tracker, name, ingest)
+                    await retrying(require, *to.restarts())
                 async with last_push(settings, name.name, ingest, request, kept) as last:
                     yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
 

@@ -85,9 +85,8 @@ class Pushing:
         the same state."""
         to = self.destination
         attempt = partial(to.at_one_tracker, self._run_at)
-        return await to.outlast_failovers(
-            lambda: to.outlast_restarts(attempt, has_waited=lambda: self._pushed is not None)
-        )
+        restarts = to.restarts(has_waited=lambda: self._pushed is not None)
+        return await waiting.retrying(attempt, to.failovers(), *restarts)
 
     async def at_tracker(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
         """Run `work` at a tracker that knows and stores what was published."""
@@ -100,7 +99,7 @@ class Pushing:
             is_repeated = True
             return await self.destination.at_one_tracker(work)
 
-        return await self.destination.outlast_failovers(attempt)
+        return await waiting.retrying(attempt, self.destination.failovers())
 
     @asynccontextmanager
     async def noticing_replacement(self) -> AsyncIterator[None]:
@@ -133,7 +132,9 @@ class Pushing:
             name = await publish(tracker, to.name, artifact, raw, to.signatory, to.out, begun_s)
             self._pushed = Pushed(name, delivered)
         # machines have heard of the version, so the push must not end unfinished
-        await waiting.retrying(partial(self._conclude, tracker, notice, artifact), (NoAnswerError,))
+        await waiting.retrying(
+            partial(self._conclude, tracker, notice, artifact), waiting.Retry((NoAnswerError,))
+        )
         return self._pushed
 
     async def _conclude(

@@ -189,7 +189,7 @@ async def _wait_for_origin(
     manifest = source.manifest
     now = asyncio.get_running_loop().time
     timer, linked_s, has_warned = waiting.StallTimer(now()), now(), False
-    reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, errors=())
+    reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, waiting.ONCE)
     while report.stage != "done":
         if report.stage == "failed":
             raise _refusal(client, report)

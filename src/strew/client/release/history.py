@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import HistoryReport, HistoryRequest, TagReport
-from strew.client.naming import until_accepted
+from strew.client.fleet.waiting import retrying
+from strew.client.naming import publishing
 from strew.client.output.listener import Listener
 from strew.client.release.pointers import pointers_in
 from strew.discovery.announce.naming import version_to_sign
@@ -134,7 +135,7 @@ async def save_history(
         await _save(client, SavedHistory(name, history), report.record, signatory)
 
     try:
-        await until_accepted(attempt, out)
+        await retrying(attempt, *publishing(out))
     except DeniedError as error:  # the token or key is limited to some tags
         if needed_for:
             raise DeniedError(

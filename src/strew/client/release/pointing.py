@@ -5,13 +5,14 @@ the same command, from any machine.
 """
 
 import contextlib
+from functools import partial
 
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.client.fleet import waiting
-from strew.client.naming import keep_published, own_signatory, publish, until_accepted, withdraw
+from strew.client.naming import keep_published, own_signatory, publish, publishing, withdraw
 from strew.client.output.listener import Listener
 from strew.client.release.history import (
     Change,
@@ -36,7 +37,8 @@ async def require_files(process: NodeClient, name: str, artifact: str, shown: st
     """Raises NotFoundError if the process cannot publish a version for lack of its files. Only a
     tracker's `keep` withdraws the names of what it deletes, so a published version may be gone."""
     try:
-        await until_accepted(lambda: process.draft(Name(name, CURRENT), ArtifactId(artifact)), None)
+        draft = partial(process.draft, Name(name, CURRENT), ArtifactId(artifact))
+        await waiting.retrying(draft, *publishing(None))
     except NoAnswerError:
         raise
     except (NotFoundError, UnavailableError):

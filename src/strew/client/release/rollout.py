@@ -218,7 +218,7 @@ class Rollout:
         return await self.client.swarm(self._artifact)
 
     async def _downloads(self) -> Collection[SwarmNode]:
-        with contextlib.suppress(*waiting.FAILOVER):  # the next report has them
+        with contextlib.suppress(*waiting.FAILOVER.errors):  # the next report has them
             return (await self._swarm()).nodes
         return ()
 

@@ -27,6 +27,7 @@ from strew.agent.trust.profile import hand_made_for
 from strew.api.client.client import Clients, HandMadeTls
 from strew.api.client.connection import CONNECT_WITHIN_S
 from strew.client.connection import listen_towards
+from strew.client.fleet.waiting import Retry, retrying
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.text import first_few
@@ -60,6 +61,10 @@ REACH_WITHIN_S: Final = 2 * CONNECT_WITHIN_S
 REACH_TRIES: Final = 4
 REACH_PAUSES: Final = Backoff(0.2, 2.0)
 """The sharer is tried at least this long and this often: hundreds of machines may come at once."""
+
+
+class _UnreachedError(UnavailableError):
+    """No address has given the manifest in one attempt."""
 
 
 class Contact(NamedTuple):
@@ -164,7 +169,7 @@ def fleet_settings(
 
 async def reach_sharer(ticket: Ticket, clients: Clients) -> Contact:
     """The sharer at the first address of the ticket that answers. Raises UnavailableError."""
-    reached = await reach_patiently(ticket.addresses, ticket.artifact, clients)
+    reached = await reach_member(ticket.addresses, ticket.artifact, clients)
     if isinstance(reached, Contact):
         return reached
     raise UnavailableError(
@@ -208,19 +213,22 @@ async def joined(
         yield fleet, manifest
 
 
-async def reach_patiently(
+async def reach_member(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
 ) -> Contact | StrewError:
     """The member at the first address that answers. If none does, however often it is tried, the
     error of the last attempt."""
-    loop = asyncio.get_running_loop()
-    until_s, failures = loop.time() + REACH_WITHIN_S, 0
-    while True:
-        reached = await _contact(addresses, artifact, clients, None)
-        failures += 1
-        if isinstance(reached, Contact) or (loop.time() >= until_s and failures >= REACH_TRIES):
+
+    async def attempt() -> Contact:
+        if isinstance(reached := await _contact(addresses, artifact, clients, None), Contact):
             return reached
-        await asyncio.sleep(REACH_PAUSES.pause_s(failures))
+        raise _UnreachedError(reached.message)
+
+    rule = Retry((_UnreachedError,), REACH_WITHIN_S, tries_min=REACH_TRIES, pauses=REACH_PAUSES)
+    try:
+        return await retrying(attempt, rule)
+    except _UnreachedError as error:
+        return error
 
 
 async def reach_at_once(

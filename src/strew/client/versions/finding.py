@@ -52,35 +52,26 @@ back to the earlier version while that node restarts."""
 _log = Logger(__name__)
 
 
-async def patiently(
-    work: Callable[[], Awaitable[_T]], trackers: Sequence[Address], limit: Deadline | None = None
-) -> _T:
-    """The result of work, which begins again while these trackers do not answer. A caller that has
-    set a timeout gets the full time also for the first answer."""
-    limit = limit or Deadline()
-    reached, is_reported = limit.reached, False
+def outage_of(trackers: Sequence[Address], limit: Deadline | None = None) -> waiting.Retry:
+    """The rule for one request of a program, which begins again while these trackers do not answer.
+    A caller that has set a timeout gets the full time also for the first answer."""
+    limit, known = limit or Deadline(), tuple(trackers)
+    reached, has_failed = limit.reached, False
 
-    async def attempt() -> _T:
-        nonlocal is_reported
-        try:
-            return await work()
-        except OUTAGE as error:
-            state = Reached(error.message, error.hint)
-            limit.reached = lambda: state
-            if not is_reported:
-                _log.warning("no answer, trying again", reason=error.message)
-                is_reported = True
-            raise
-        except NotFoundError:
-            _answered[tuple(trackers)] = None
-            raise
+    def on_error(error: StrewError, failures: int) -> None:
+        nonlocal has_failed
+        has_failed, state = True, Reached(error.message, error.hint)
+        limit.reached = lambda: state
+        if failures == 1:
+            _log.warning("no answer, trying again", reason=error.message)
 
-    is_patient = tuple(trackers) in _answered or limit.within_s is not None
-    result = await waiting.retrying(attempt, OUTAGE, None if is_patient else FIRST_ANSWER_S)
-    _answered[tuple(trackers)] = None
-    if is_reported:
-        limit.reached = reached
-    return result
+    def on_answer() -> None:
+        _answered[known] = None
+        if has_failed:
+            limit.reached = reached
+
+    within_s = None if known in _answered or limit.within_s is not None else FIRST_ANSWER_S
+    return waiting.Retry(OUTAGE, within_s, on_error=on_error, on_answer=on_answer)
 
 
 async def find_version(access: Access, reference: Reference) -> Found:
