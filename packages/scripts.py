@@ -14,7 +14,7 @@ for settings in /etc/strew/serve.toml /etc/strew/node.toml; do
   fi
 done
 """
-"""Settings may contain a join token. Packages before 0.2.0 let all users read them."""
+"""Settings may contain a join token. So only the user strew may read them, whoever wrote them."""
 
 AFTER_INSTALLATION = f"""\
 getent passwd strew >/dev/null ||

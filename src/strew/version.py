@@ -1,7 +1,7 @@
 """The version of a source tree.
 
-Between releases every commit has its own: 0.2.0.dev20261223034648 is the source of that time (UTC),
-on its way to 0.2.0. pip, apt and dnf consider a later one newer, and the release newer than all.
+Between releases every commit has its own: 0.4.0.dev20270108120000 is the source of that time (UTC),
+on its way to 0.4.0. pip, apt and dnf consider a later one newer, and the release newer than all.
 
 A package gets its version when it is built: hatch_build.py writes it into the module
 `strew._version`. In a source tree it is determined at each start. `strew --version` pays for that,

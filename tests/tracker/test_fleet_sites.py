@@ -7,7 +7,8 @@ import pytest
 
 from strew.cli.commands import status
 from strew.client.fleet.addresses import label_of
-from strew.client.fleet.status import fleet_status, transfer_status
+from strew.client.fleet.board_stream import fetch_board
+from strew.client.fleet.status import FleetStatus
 from strew.discovery.announce.protocol import Holding
 from strew.tracker.boards import observer
 from strew.tracker.fleet_sites import APART_S_PER_MACHINE, FleetSites
@@ -28,7 +29,7 @@ async def test_status_lists_the_sites_of_an_idle_fleet() -> None:
         for number in ZONES:
             await on.client.announce(in_site(number))
         await on.tracker.observer.update()
-        fleet = await fleet_status(on.client, trackerless=False)
+        fleet = FleetStatus(await on.client.nodes(), [], [], [])
     assert [node.site for node in fleet.nodes] == ["eu/fra", "eu/fra", "us"]
     assert fleet.facts()["sites"][1]["round_trips"] == ({"site": "eu/fra", "seconds": 0.09},)
     assert status._overview(fleet)[-3:] == [
@@ -46,7 +47,7 @@ async def test_a_limit_is_shown_with_the_machine_that_has_the_lowest() -> None:
             links = msgspec.structs.replace(said.site_links, rate_bytes_per_s=rate)
             await on.client.announce(msgspec.structs.replace(said, site_links=links))
         await on.tracker.observer.update()
-        fleet = await fleet_status(on.client, trackerless=False)
+        fleet = FleetStatus(await on.client.nodes(), [], [], [])
     setter = label_of(next(node for node in fleet.nodes if node.id == peer_id(2)))
     assert [site["rate_set_by"] for site in fleet.facts()["sites"]] == [(setter,), ()]
     line = f"the site eu/fra has site-rate 15.6 KiB/s = 128 kbit/s, set by {setter}"
@@ -58,7 +59,7 @@ async def test_one_site_is_not_mentioned() -> None:
         for number in ZONES:
             await on.client.announce(in_site(number, far=False))
         await on.tracker.observer.update()
-        fleet = await fleet_status(on.client, trackerless=False)
+        fleet = FleetStatus(await on.client.nodes(), [], [], [])
     assert fleet.facts()["sites"] == []
     assert "SITE" not in "".join(status._overview(fleet))
 
@@ -80,8 +81,8 @@ async def test_announces_alone_show_what_entered_a_site() -> None:
             )
             await on.client.announce(in_site(number, holding))
         await on.tracker.observer.update()
-        found = await transfer_status(on.client, made.id, trackerless=False)
-    assert [(site.name, site.copies) for site in found.sites] == [("eu/fra", 2.0), ("us", None)]
+        board = await fetch_board(on.client, made.id)
+    assert {site.name: site.copies for site in board.by_site()} == {"eu/fra": 2.0, "us": None}
 
 
 def test_a_new_map_is_due_only_after_a_change_and_not_too_soon() -> None:

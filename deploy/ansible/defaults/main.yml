@@ -19,7 +19,7 @@ strew_repository_unsigned: false
 # apt or dnf.
 strew_installer: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}"
 
-# Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.2.0-1.
+# Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.4.0-1.
 strew_version: ""
 
 # With `strict`, the role locks the fleet, which cannot be undone. With `shared-key` or `lab`, the

@@ -271,7 +271,7 @@ class MemberProcess(OriginProcess, ABC):
     async def _start_tasks(self) -> None:
         await self.saved_names.load(self.names)
         await self._locking.tell_of_lock()
-        if self.hand_made is None:  # released nodes may have such certificates, and no shared key
+        if self.hand_made is None:  # with hand-made certificates, datagrams keep the fleet key
             self._keep_shared_key()
         keep = self.driver.keep
         keep("names", self.saved_names.keep)

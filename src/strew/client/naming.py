@@ -29,7 +29,6 @@ from strew.errors import (
     NotFoundError,
     StrewError,
     UnavailableError,
-    UsageError,
 )
 from strew.limits.backoff import Backoff
 from strew.protocol.publication import Publication
@@ -178,10 +177,10 @@ async def _signed(
 
 
 async def withdraw(
-    process: NodeClient, present: Publication, settings: Settings, signatory: Signatory | None
+    process: NodeClient, present: Publication, signatory: Signatory | None
 ) -> Publication:
     """Withdraw a name. Raises NotFoundError if it is unknown, and DeniedError if the process trusts
-    none of the keys. Version 0.1 needs a record signed here."""
+    none of the keys."""
     first_address = process.address
     if signatory is not None:
         return await _hand_in_withdrawal(process, present, signatory)
@@ -191,13 +190,6 @@ async def withdraw(
         if process.address == first_address:
             raise
         return present  # a tracker that died had withdrawn it
-    except UsageError:
-        from strew.agent.trust.trusting import signatory_of
-
-        key = key_unless_token(settings, *settings.at)
-        if key is None or not (member := signatory_of(settings, key, None)).keys:
-            raise
-        return await _hand_in_withdrawal(process, present, member)
 
 
 async def _hand_in_withdrawal(

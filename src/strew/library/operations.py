@@ -510,7 +510,7 @@ def remove(
             pods = await ask_for_pods(client, out)
             removal = Removal(client, settings, await client.names(), out)
             for record in await removal.prepare(present):
-                await withdraw(client, record, settings, own_signatory(settings))
+                await withdraw(client, record, own_signatory(settings))
                 warn_of_pods(record, pods, out)
         return _published(present)
 

@@ -7,11 +7,11 @@
 
 No wildcard follows these names. A mirror announces a pattern that describes its machine instead,
 such as `strew.image.zone-eu.wave-canary.node-0421:*`. If its zone has levels, a second pattern has
-a short hash of each wider zone: `strew.image.in-5d1c0a-e27b94:*`. Earlier releases ignore that one.
+a short hash of each wider zone: `strew.image.in-5d1c0a-e27b94:*`.
 
 The artifact of such a name is a small file with the image's digest (`Prefetch`), a new one for each
-push. Its record has the size of the image and no file name, so nodes install nothing, except those
-of release 0.1.0. A node has the file at once, so it reports on the layers under another id.
+push. Its record has the size of the image and no file name, so nodes install nothing. A node has
+the file at once, so it reports on the layers under another id.
 """
 
 from __future__ import annotations

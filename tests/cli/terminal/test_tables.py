@@ -105,6 +105,4 @@ def test_status_says_how_far_an_upgrade_is() -> None:
     new, old = "0.2.0.dev20261223034648", "0.2.0.dev20261201000000"
     assert _versions([machine("a", new), machine("b", new)]) == []
     found = _versions([machine("a", old), machine("b", new), machine("c", new), machine("", "")])
-    assert found[-1] == (
-        f"versions: {new} on 2 machines; {old} on 1 (a); 0.1.0 or unknown on 1 (10.0.0.9)"
-    )
+    assert found[-1] == (f"versions: {new} on 2 machines; {old} on 1 (a); unknown on 1 (10.0.0.9)")

@@ -125,12 +125,12 @@ async def renew(client: NodeClient, holding: HeldCertificate) -> None:
 
 async def has_authority(address: Address) -> bool:
     """Whether the process at an address has an authority, or has enrolled with one. Raises
-    UnavailableError if it does not tell. An earlier release makes one when it is upgraded."""
+    UnavailableError if it does not tell."""
     try:
         async with without_certificate(address) as client:
             found = x509.load_pem_x509_certificates(await client.authorities())
     except (NotFoundError, DeniedError, ProtocolError, *UNREADABLE):
-        raise UnavailableError("it runs an earlier release, or another program") from None
+        raise UnavailableError("it does not answer as strew does") from None
     return any(derived.host_of(each.public_bytes(Encoding.DER)) is None for each in found)
 
 

@@ -54,7 +54,7 @@ async def forget(
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}
         for peer, node in retired.items():
             record = envelope_of(Forgetting(peer), 1, 0.0)  # the process adds the incarnation
-            await withdraw(process, record, settings, signatory)
+            await withdraw(process, record, signatory)
             out.line(f"{label_of(node)} is forgotten")
     out.result(forgotten=away_facts(list(retired.values())))
 

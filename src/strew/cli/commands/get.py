@@ -187,7 +187,7 @@ def _report(request: Get, got: Got, out: Output) -> None:
             out.note(deleted)
     for note in outcome.notes:
         out.warn(note)
-    if request.rules.is_dry_run and outcome.merged is not None:
+    if request.rules.is_dry_run:
         out.lines(dry_run_lines(outcome.path, outcome.merged))
     elif has_target:
         out.line(clean(outcome.path))

@@ -83,7 +83,7 @@ async def rm(
                 if pods is None:  # first: a limited token cannot read an artifact without a name
                     pods = await ask_for_pods(process, out)
                 for record in await removal.prepare(present):
-                    withdrawals.append(await withdraw(process, record, settings, signatory))
+                    withdrawals.append(await withdraw(process, record, signatory))
                     removal.on_removed(record)
                     out.event("taken-back", reference=record.reference, artifact=record.artifact)
                     out.line(record.reference)

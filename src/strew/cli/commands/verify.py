@@ -299,7 +299,7 @@ async def _repair(
             pass
     for note in outcome.notes:
         out.warn(note)
-    if outcome.merged and outcome.merged.failure:
+    if outcome.merged.failure:
         raise failure_of(outcome.merged.failure)
     sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)
     out.line(f"repaired: {sent} downloaded")

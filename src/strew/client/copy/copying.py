@@ -98,7 +98,7 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
     has_replaced = any(
         host.needs_node and host.outcome.merged.replaced_files
         for host in hosts.machines.values()
-        if host.outcome and host.outcome.merged
+        if host.outcome
     )
     error = await in_thread(offer.report, has_replaced)
     code = report(hosts, sent, out, is_dry_run=request.rules.is_dry_run)

@@ -11,7 +11,6 @@ from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
 from strew.errors import PartialError
 from strew.settings.quantity import format_duration, format_size
-from strew.store.merge.rules import Merged
 
 HOSTS_LISTED: Final = 50
 """Hosts that are named before a text that holds for them all. --json has each host's own."""
@@ -122,7 +121,7 @@ def _named(names: Sequence[str]) -> str:
 def _dry_run_on(host: Host) -> list[str]:
     """Describe the changes that a host's dry run has found. A host that is the source has none."""
     assert host.outcome is not None
-    return ["\n".join(dry_run_lines(host.outcome.path, host.outcome.merged or Merged()))]
+    return ["\n".join(dry_run_lines(host.outcome.path, host.outcome.merged))]
 
 
 def _deletion_on(host: Host) -> list[str]:

@@ -75,7 +75,7 @@ class Host(Awaited):
         """Note that the host is done, or has failed."""
         self.after_s = after_s
         self.has_arrived.set()
-        if isinstance(result, Downloaded) and result.merged and result.merged.failure:
+        if isinstance(result, Downloaded) and result.merged.failure:
             self.notes += result.notes
             result = failure_of(result.merged.failure)
         if isinstance(result, StrewError):

@@ -25,14 +25,14 @@ class Downloaded(msgspec.Struct, frozen=True):
     """Messages about files that were moved aside, or replaced under a running program."""
     saved_bytes: int = 0
     """The part of `fetched_bytes` that packing kept off the links."""
-    merged: Merged | None = None
-    """What was done at the target; None if a released version has made this result."""
+    merged: Merged = msgspec.field(default_factory=Merged)
+    """What was done at the target."""
 
     @classmethod
     def already_at(cls, path: str, manifest: Manifest) -> Downloaded:
         """The result for a target that needs no download."""
         size_bytes = manifest.size_bytes
-        return cls(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0, merged=Merged())
+        return cls(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0)
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""

@@ -61,10 +61,10 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             yield Got(Downloaded.already_at(path, method.manifest), method.found.shown)
         else:
             got = await running.enter_async_context(getting_by(method, request, out))
-            if (merged := got.outcome.merged) is not None and merged.failure:
+            if failure := got.outcome.merged.failure:
                 for note in got.outcome.notes:
                     out.warn(note)
-                raise failure_of(merged.failure)
+                raise failure_of(failure)
             yield got
 
 

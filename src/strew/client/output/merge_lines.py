@@ -4,9 +4,9 @@ from strew.client.output.text import clean, counted
 from strew.store.merge.rules import Merged
 
 
-def deletion_note(merged: Merged | None) -> str:
+def deletion_note(merged: Merged) -> str:
     """Says how many files were deleted; empty if none was."""
-    if merged is None or not merged.deleted_files:
+    if not merged.deleted_files:
         return ""
     has = "is" if merged.deleted_files == 1 else "are"
     return f"deleted {counted(merged.deleted_files, 'file')} that {has} not in the source"

@@ -69,5 +69,5 @@ async def withdraw_outdated(
     signatory = own_signatory(settings)
     for record in outdated(await client.names(), pushed):
         with suppress(NotFoundError, DeniedError):
-            await withdraw(client, record, settings, signatory)
+            await withdraw(client, record, signatory)
             out.note(f"withdrew the older {record.reference}")

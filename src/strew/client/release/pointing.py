@@ -62,7 +62,6 @@ class Pointing:
         version: str = "",
     ) -> None:
         self.client = client
-        self._settings = settings
         self._signatory = own_signatory(settings)
         self._name = name
         self._artifact = artifact
@@ -280,7 +279,7 @@ class Pointing:
 
     async def _withdraw(self, record: Publication) -> None:
         with contextlib.suppress(NotFoundError):
-            await withdraw(self.client, record, self._settings, self._signatory)
+            await withdraw(self.client, record, self._signatory)
 
     async def withdraw_waves(self, known: Pointers) -> None:
         """Withdraw the names of waves: what is current counts on all machines then. The oldest
