@@ -363,7 +363,7 @@ def seeds() -> dict[str, list[bytes]]:
     )
     problem = Problem(type="urn:strew:usage", title="Bad", status=400, detail="no", code="usage")
     hello = codec.Hello(1, NODE, "e1", "5e", "control", 7301, "rack-1", b"n" * 32)
-    header = codec.ChunkHeader(codec.TYPE_CHUNK, SWARM, 1, 0, 150, 1, 1, 150)
+    header = codec.ChunkHeader(codec.TYPE_CHUNK, SWARM, 1, 0, 150, 1, 150)
     packed = header._replace(form=Form.RECORD | Form.PATCH_TRIED)
     certificate, request = _certified()
     telemetry, recording = _telemetry()

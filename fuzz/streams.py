@@ -67,7 +67,7 @@ class _Play:
             case 0:
                 return messages.NeighbourLeft(peer)
             case 1 | 2:
-                return _joined(peer, takes_streams=bool(self.number(4)))
+                return _joined(peer, fit=bool(self.number(4)))
             case 3 | 4:
                 self.now += self.number() / 256
                 return messages.Tick()
@@ -95,15 +95,15 @@ class _Play:
                 self.plan = action.message.plan if isinstance(action.message, Route) else self.plan
 
 
-def _joined(peer: PeerId, *, takes_streams: bool) -> Event:
-    return messages.NeighbourJoined(peer, Bitfield(CHUNKS), host="h", port=1, streams=takes_streams)
+def _joined(peer: PeerId, *, fit: bool) -> Event:
+    return messages.NeighbourJoined(peer, Bitfield(CHUNKS), fit=fit, host="h", port=1)
 
 
 def streams(data: bytes) -> None:
     """The swarm never raises. When all neighbours have left, it keeps no stream and sleeps."""
     play = _Play(data)
     for peer in PEERS:
-        play.do(_joined(peer, takes_streams=True))
+        play.do(_joined(peer, fit=True))
     while play.left:
         play.do(play.event())
     for peer in PEERS:

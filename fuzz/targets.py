@@ -127,9 +127,8 @@ def frames(data: bytes) -> None:
     for kind, body in whole:
         with contextlib.suppress(ProtocolError):
             message = codec.decode(kind, body)
-            if message is not None:
-                again = codec.encode(message)
-                assert codec.decode(again[4], again[5:]) == message
+            again = codec.encode(message)
+            assert codec.decode(again[4], again[5:]) == message
 
 
 def _frames_of(pieces: list[bytes]) -> list[tuple[int, bytes]]:

@@ -83,7 +83,7 @@ class Frames:
         swarm = swarm_key_of(manifest.id)
         for run in runs:
             total, start, offset = manifest.wire_bytes(run), manifest.offset(run.start), 0
-            header = ChunkHeader(TYPE_CHUNK, swarm, run.start, 0, total, Role.STREAMED, 0, 0)
+            header = ChunkHeader(TYPE_CHUNK, swarm, run.start, 0, total, Role.STREAMED, 0)
             while offset < total:
                 sizes = (manifest.offset(index + 1) - start - offset for index in run)
                 size = max((n for n in sizes if 0 < n <= SLICE_BYTES_MAX), default=SLICE_BYTES_MAX)
@@ -178,9 +178,7 @@ class Link:
         reader = FrameReader(CONTROL_FRAME_BYTES_MAX)
         while True:
             for kind, body in reader.feed(data):
-                message = decode(kind, body)
-                if message is not None:
-                    self._on_message(message)
+                self._on_message(decode(kind, body))
             select.select([self._control], [], [])
             with self._using_tls:
                 data = self._control.recv(RECORD_BYTES_MAX)
@@ -212,7 +210,7 @@ class Neighbour:
         """Join the swarm after the node. One that is not `fit` may subscribe without a route."""
         artifact, count = self._manifest.id, self._manifest.chunk_count
         self.wait_for(Join)
-        self.link.send(Join(self._swarm, artifact, self._nothing, count, fit=fit, streams=True))
+        self.link.send(Join(self._swarm, artifact, self._nothing, count, fit=fit))
 
     def route(self, children: list[PlanMember]) -> None:
         """Become the node's parent, and give it these children."""

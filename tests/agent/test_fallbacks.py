@@ -10,10 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from strew.agent.fallbacks import NO_SENDER, SUBJECTS_MAX, Fallbacks
-from strew.agent.links.watch import EARLIER_PEER, NO_BBR, ONE_SITE
+from strew.agent.links.watch import NO_BBR, ONE_SITE
 from strew.agent.rates import UNLIMITED_SOURCE
-from strew.net.links.pacing import Pacer
-from strew.protocol.pacing import Priority
 from strew.security.access.reading import Limit
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.mirrors.urls import MIRROR, read
@@ -70,19 +68,6 @@ async def after_a_push(folder, zones, **settings):
 )
 async def test_a_site_rate_that_limits_nothing_is_named(tmp_path, zones, expected):
     assert await after_a_push(tmp_path, zones, site_rate_bytes_per_s=10**6) == (expected, [])
-
-
-@pytest.mark.slow
-async def test_a_peer_that_knows_no_limits_is_named(tmp_path, monkeypatch):
-    on_message = Pacer.on_message
-
-    def without_greeting(pacer, link, message):
-        if not isinstance(message, Priority):
-            on_message(pacer, link, message)
-
-    monkeypatch.setattr(Pacer, "on_message", without_greeting)
-    found = await after_a_push(tmp_path, ("dc/all", "office/all"), site_rate_bytes_per_s=10**6)
-    assert found == ([EARLIER_PEER], [])
 
 
 @pytest.mark.slow

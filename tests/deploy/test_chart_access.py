@@ -13,7 +13,7 @@ import pytest
 
 from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.security.access.tokens import DAY_S, id_of
-from strew.security.fleet_state import STATE_FILE, state_in
+from strew.security.fleet_state import state_in
 from tests.deploy.chart import pods
 from tests.support.machines import Fleet, Machine
 from tests.support.trees import make_file
@@ -68,16 +68,11 @@ class Container:
         return self._ready.exists()
 
 
-def test_the_fleet_is_encrypted_and_its_secret_always_gets_a_valid_token(
+def test_the_secret_of_the_fleet_always_gets_a_valid_token(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         serve, secret = fleet.tracker("serve"), dict[str, str]()
-        assert serve.running.stop() == 0
-        (serve.data / STATE_FILE).unlink()  # as after an upgrade
-        serve.start()
-        assert state_in(serve.data) == "clear"
-
         access = Container(fleet, serve, secret, is_locked=False)
         access.may_write = False
         assert not access.is_ready_after_a_look() and not access.is_ready_after_a_look()

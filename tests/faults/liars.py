@@ -245,7 +245,7 @@ class Pusher(Liar):
     async def harass(self, link: Link) -> None:
         while True:
             if link.data.writer.transport.get_write_buffer_size() < AHEAD_BYTES_MAX:
-                role = self.rng.choice((Role.OWNED, Role.COPIED, Role.SERVED))
+                role = self.rng.choice((Role.PROBE, Role.SERVED))
                 self.send_wrong(link, self.rng.randrange(self.manifest.chunk_count), role)
             await asyncio.sleep(OFFER_EVERY_S)
 
@@ -262,9 +262,9 @@ class Traitor(Liar):
         self.rng.shuffle(indexes)
         for index in indexes:
             link.send(Have(self.swarm, [index]))
-            link.send(Passed(self.swarm, list(range(count))))
+            link.send(Passed(self.swarm, index))
             if link.data.writer.transport.get_write_buffer_size() < AHEAD_BYTES_MAX:
-                self.send_wrong(link, index, Role.COPIED)
+                self.send_wrong(link, index, Role.PROBE)
             await asyncio.sleep(OFFER_EVERY_S)
 
 
@@ -298,7 +298,7 @@ class Drip(Liar):
 
     async def _drip(self, link: Link, index: int, role: Role) -> None:
         data = self.garbage(index)[:SLICE_BYTES_MAX]
-        head = ChunkHeader(TYPE_CHUNK, self.swarm, index, 0, self.manifest.lengths[index], 0, 0, 1)
+        head = ChunkHeader(TYPE_CHUNK, self.swarm, index, 0, self.manifest.lengths[index], 0, 1)
         head = head._replace(role=role, slice_bytes=len(data))
         link.data.write(pack_chunk_header(head))
         while not link.data.writer.is_closing():

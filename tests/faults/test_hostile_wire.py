@@ -33,6 +33,7 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PROTOCOL_VERSION, Have, Join, Nack, Request, Wire, swarm_key_of
+from strew.security.certificates.keyring import Keyring
 from tests.faults.wire import Link, WirePeer
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
@@ -79,7 +80,7 @@ class Table:
 
     def head(self, kind: int, index: int, offset: int, total: int, payload_bytes: int) -> bytes:
         """A chunk's header that says anything."""
-        head = ChunkHeader(kind, self.swarm, index, offset, total, 0, 0, payload_bytes)
+        head = ChunkHeader(kind, self.swarm, index, offset, total, 0, payload_bytes)
         return pack_chunk_header(head)
 
     def still_serves(self) -> None:
@@ -90,8 +91,8 @@ class Table:
             link.send(self.join())
             link.send(Request(self.swarm, 0))
             async with asyncio.timeout(AT_ONCE_S):
-                head = await link.data.reader.readexactly(CHUNK_HEADER_BYTES)
-            assert head[4] == TYPE_CHUNK
+                head = await link.data.first_header()
+            assert head.kind == TYPE_CHUNK
 
         self.with_link(course)
         assert "Traceback" not in self.machine.running.errors
@@ -144,7 +145,10 @@ STRANGE = {
 @pytest.mark.parametrize("case", STRANGE)
 def test_who_does_not_prove_itself_is_hung_up_on(table: Table, case: str) -> None:
     async def course() -> None:
-        reader, writer = await asyncio.open_connection("127.0.0.1", table.machine.port)
+        keyring = Keyring(table.fleet.key)
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", table.machine.port, ssl=keyring.client, server_hostname=keyring.server_name
+        )
         writer.write(PREFACE + STRANGE[case])
         try:
             async with asyncio.timeout(AT_ONCE_S):
@@ -166,6 +170,7 @@ CONTROL = {
     "a frame of 4 GiB": b"\xff\xff\xff\xff\x12" + bytes(4096),
     "a frame over the limit": struct.pack("!IB", CONTROL_FRAME_BYTES_MAX + 1, 0x12),
     "a frame of no bytes": bytes(5),
+    "an unknown type": frame(0x7F, random.Random(2).randbytes(1000)),
     "a body that is no message": frame(0x10, b"\xc1" * 50),
     "a number where a list belongs": frame(0x12, msgspec.msgpack.encode([1, 2])),
     "a list nested without end": frame(0x12, b"\x91" * 100_000),
@@ -206,11 +211,10 @@ def test_a_bitfield_that_inflates_without_end_is_a_lie(table: Table) -> None:
     table.still_serves()
 
 
-def test_what_is_unknown_is_skipped_and_what_is_not_here_refused(table: Table) -> None:
+def test_what_is_not_here_is_refused(table: Table) -> None:
     received: list[Wire] = []
 
     async def course(link: Link) -> None:
-        link.control.write(frame(0x7F, random.Random(2).randbytes(1000)))  # of a later version
         link.send(Join(77, table.manifest.id, b"\x00", 5))  # a swarm that is not here
         link.send(table.join())
         for index in (-1, table.manifest.chunk_count, 1 << 40):

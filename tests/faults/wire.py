@@ -109,7 +109,7 @@ class Link:
         self, swarm: int, index: int, payload: bytes, *, total: int, offset: int = 0, role: int = 0
     ) -> None:
         """A slice whose header says what the caller wants."""
-        head = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, 0, len(payload))
+        head = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, len(payload))
         self.data.write(pack_chunk_header(head) + payload)
 
     async def messages(self, on_message: Callable[[Wire], None]) -> None:
@@ -118,9 +118,7 @@ class Link:
         data = self.control.rest or await self.control.reader.read(READ_BYTES)
         while data:
             for kind, body in frames.feed(data):
-                message = decode(kind, body)
-                if message is not None:
-                    on_message(message)
+                on_message(decode(kind, body))
             data = await self.control.reader.read(READ_BYTES)
 
     def close(self) -> None:

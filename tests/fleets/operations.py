@@ -111,14 +111,11 @@ class Operations:
         words = ["rm", given["version"]]
         self._fleet.command("remove", given, by_python if given.get("by_python") else words)
 
-    def encrypt(self, kind: str = "encrypt") -> None:
-        first = self._fleet.hosts[self._fleet.shape.origins[0]]
-        words = [kind, "--data", str(first.data)]
-        self._fleet.command(kind, {"at": [first.name]}, words, machine=first.name)
-
     def lock(self) -> None:
         """It may refuse, as a machine can lack its certificate."""
-        self.encrypt("lock")
+        first = self._fleet.hosts[self._fleet.shape.origins[0]]
+        words = ["lock", "--data", str(first.data)]
+        self._fleet.command("lock", {"at": [first.name]}, words, machine=first.name)
 
     def evict(self) -> None:
         """A guest joins with a token that has uses left. It is evicted if the fleet is locked."""

@@ -329,17 +329,15 @@ def _before_rollback(rng: random.Random, shape: Shape) -> list[Step]:
 
 
 def _protected(rng: random.Random, scenario: Scenario) -> Scenario:
-    """Some fleets are encrypted or locked on the way, and evict a machine. In a locked one, a
+    """Some fleets are locked on the way, and evict a machine. In a locked one, a
     machine that loses its data needs a person, and monitoring another token."""
     shape, steps = scenario.shape, list(scenario.steps.values())
     if shape.is_strict:
         return scenario
     can_lock = shape.trackers == 1 and not {"lose_data", "monitor"} & {step.kind for step in steps}
-    shape = replace(
-        shape, is_upgraded=rng.random() < 0.3, will_lock=can_lock and rng.random() < 0.5
-    )
-    for kind in ["encrypt"] * shape.is_upgraded + ["lock"] * shape.will_lock:
-        step = Step(kind, {}, rng.choice((0, 0.05, 0.5)), overlaps=True)
+    shape = replace(shape, will_lock=can_lock and rng.random() < 0.5)
+    if shape.will_lock:
+        step = Step("lock", {}, rng.choice((0, 0.05, 0.5)), overlaps=True)
         steps.insert(rng.randint(1, len(steps)), step)
     if shape.will_lock and rng.random() < 0.7:
         after = [step.kind for step in steps].index("lock") + 1

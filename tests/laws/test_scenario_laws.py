@@ -49,7 +49,6 @@ RATIO_MAX = {
     "update-half": 2.0,
     "upload": 1.8,
     "upload-slow": 1.1,
-    "upload-mixed": 1.7,
     "mirror": 2.2,
     "mirror-slow25": 1.5,
     "mirror-late": 1.4,

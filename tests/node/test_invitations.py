@@ -14,7 +14,6 @@ from strew.node import PeersNamed, SourceNamed
 from strew.node.discovery import EARLY_JOINS_MAX
 from strew.node.invitations import ANSWER_S, DECLINED_S, PER_LINK_MAX, PER_LINK_PER_S
 from strew.node.participation import STARVED_AFTER_S
-from strew.protocol import codec
 from strew.protocol.messages import (
     NOTICE_BYTES_MAX,
     Action,
@@ -67,15 +66,6 @@ def joins_of(actions: list[Action]) -> dict[str, Join]:
 def invitation(artifact: ArtifactId) -> MessageReceived:
     join = Join(swarm_key_of(artifact), artifact, Bitfield(1).to_wire(), 1, listed=False)
     return MessageReceived(LOWER, join)
-
-
-def test_a_release_that_knows_no_notice_reads_the_join() -> None:
-    released = tuple[int, str, bytes, int, str, bool, bool]
-    fields = [(f"field{place}", kind) for place, kind in enumerate(released.__args__)]
-    struct = msgspec.defstruct("Join", fields, array_like=True)
-    body = codec.encode(Join(KEY, FILE, b"\0", CHUNKS, notice=NOTICE, listed=False))[5:]
-    read = msgspec.msgpack.decode(body, type=struct)
-    assert msgspec.structs.astuple(read) == (KEY, FILE, b"\0", CHUNKS, "", False, True)
 
 
 # --- invitations ----------------------------------------------------------------------------------

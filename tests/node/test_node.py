@@ -106,7 +106,7 @@ class Play:
 
     def joins(self, name: PeerId, have: int = 0, **fields: Any) -> list[Action]:
         field = Bitfield(CHUNKS, (1 << have) - 1)
-        message = Join(KEY, FILE, field.to_wire(), CHUNKS, **{"streams": True, **fields})
+        message = Join(KEY, FILE, field.to_wire(), CHUNKS, **fields)
         return self.do(MessageReceived(name, message))
 
     def handed(self, *peers: Peer, publications: tuple[Publication, ...] = ()) -> list[Action]:
@@ -717,7 +717,7 @@ def test_a_lost_link_ends_the_neighbour_and_its_sends() -> None:
     play = Play()
     play.opens(CHUNKS, origin=True)
     play.links(LOWER)
-    play.joins(LOWER, streams=False)
+    play.joins(LOWER, fit=False)
     assert of_type(SendChunk, play.do(MessageReceived(LOWER, Request(KEY, 0))))
     play.do(LinkLost(LOWER, "gone"))
     assert play.neighbours == set()
@@ -872,11 +872,8 @@ def test_a_node_that_a_push_reaches_joins_few_peers_until_no_plan_comes() -> Non
     assert sorted(first + receivers(play.wait(BEGINS_S + STARVED_AFTER_S), Join)) == names
 
 
-@pytest.mark.parametrize("is_joined", [False, True])
-def test_a_node_that_no_peer_with_streams_has_joined_joins_all(is_joined: bool) -> None:
+def test_a_node_that_no_peer_has_joined_joins_all() -> None:
     play, names = linked_with_many()
-    if is_joined:
-        play.joins(names[0], streams=False)
     assert receivers(play.opens(), Join) == names
 
 

@@ -78,10 +78,10 @@ def test_a_link_is_far_if_either_end_says_so():
     assert DistanceChanged(PeerId("a"), True) in link(Sites(""), "a", says_far=True)
 
 
-def test_an_earlier_release_is_never_far():
+def test_a_peer_is_not_far_before_its_verdict():
     sites = Sites("")
-    sites.on_link(PeerId("old"), "", WAN_S, 0.0)
-    assert not sites.is_far(PeerId("old"))
+    sites.on_link(PeerId("new"), "", WAN_S, 0.0)
+    assert not sites.is_far(PeerId("new"))
     assert sites.peers(far=True) == sites.peers(far=False) == []
 
 
@@ -98,7 +98,7 @@ def test_a_link_whose_handshake_met_a_queue_becomes_near():
     sites = Sites("")
     link(sites, "a", rtt_s=WAN_S)
     assert sites.on_round_trip(PeerId("a"), LAN_S, 1.0) == [
-        Send(PeerId("a"), Distance(0, False, streams=True)),
+        Send(PeerId("a"), Distance(0, False)),
         DistanceChanged(PeerId("a"), False),
     ]
 
@@ -141,7 +141,7 @@ def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
     play = Play()
     for name, rtt_s in ((LOWER, LAN_S), (HIGHER, WAN_S)):
         play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, rtt_s))
-        play.do(MessageReceived(name, Distance(0, False, streams=True)))
+        play.do(MessageReceived(name, Distance(0, False)))
     play.opens(have=40, origin=True)
     play.handed(peer(1), peer(9))
 
@@ -165,7 +165,7 @@ def test_another_site_does_not_make_all_of_the_origins_site_look_for_peers(
     play.do(MessageReceived(LOWER, route_to()))
     if has_far_link:
         play.links(peer(7).id)
-        play.do(MessageReceived(peer(7).id, Distance(0, True, streams=True)))
+        play.do(MessageReceived(peer(7).id, Distance(0, True)))
         play.joins(peer(7).id)
     part = play.node.participations[KEY]
     assert part.swarm.is_pushed_to and part.swarm.spans_sites
@@ -186,24 +186,3 @@ def test_successors_connect_each_of_many_small_sites():
         site, _, number = me.host.rpartition(".")
         in_site = [m.host for m in mesh.successors if m.host.startswith(f"{site}.")]
         assert in_site == [f"{site}.{n}" for n in range(int(number) + 1, 6)][:3]
-
-
-@pytest.mark.parametrize(("earlier", "plans"), [(1, True), (2, False)])
-def test_an_origin_makes_no_plan_among_many_earlier_releases(earlier, plans):
-    play = Play()
-    for number, name in enumerate((PeerId("2" * 32), PeerId("3" * 32), LOWER, HIGHER)):
-        play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, LAN_S))
-        play.do(MessageReceived(name, Distance(0, False, streams=number >= earlier)))
-    play.opens(have=40, origin=True)
-    actions = play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)
-    kinds = {type(action.message).__name__ for action in actions if isinstance(action, Send)}
-    assert kinds & {"Route", "Offer"} == {"Route" if plans else "Offer"}
-
-
-@pytest.mark.parametrize(("earlier", "is_mixed"), [(0, False), (2, False), (3, True)])
-def test_a_site_is_mixed_if_over_a_quarter_lacks_streams(earlier: int, is_mixed: bool) -> None:
-    sites = Sites("")
-    for number in range(8):
-        sites.on_link(f"n{number}", "", 0.001, 0.0)
-        sites.on_distance(f"n{number}", Distance(0, False, streams=number >= earlier), 0.0)
-    assert sites.is_mixed == is_mixed

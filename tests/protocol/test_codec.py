@@ -41,6 +41,7 @@ from strew.protocol.messages import (
     PlanMember,
     Renew,
     Request,
+    Role,
     Wire,
 )
 from strew.protocol.streams import (
@@ -66,8 +67,8 @@ tree, ids = st.integers(0, TREES - 1), st.text(max_size=32)
 messages = st.one_of(
     st.builds(Join, key, st.text(), st.binary(), index, zones, st.booleans(), st.booleans()),
     *(st.builds(kind, key) for kind in (Leave, Offer, Close)),
-    *(st.builds(kind, key, index) for kind in (Request, Renew, Nack, Cancel, BadChunk)),
-    *(st.builds(kind, key, indexes) for kind in (Have, Passed)),
+    *(st.builds(kind, key, index) for kind in (Request, Renew, Nack, Cancel, BadChunk, Passed)),
+    st.builds(Have, key, indexes),
     st.builds(
         Route,
         *(key, tree, index, index, ids, st.booleans(), st.binary()),
@@ -101,9 +102,9 @@ def test_messages_survive_the_round_trip_however_the_stream_is_cut(
     assert reader.rest() == b""
 
 
-def test_an_unknown_type_is_skipped_and_the_next_message_read() -> None:
-    stream = frame(0x77, b"from the future") + encode(Offer(1))
-    assert [decode(*found) for found in frames(stream)] == [None, Offer(1)]
+def test_an_unknown_type_is_refused() -> None:
+    with pytest.raises(ProtocolError, match="unknown type 119"):
+        decode(0x77, b"")
 
 
 def test_fields_that_a_later_version_appends_are_ignored() -> None:
@@ -174,11 +175,6 @@ def test_the_messages_of_streams_fit_a_frame_and_have_limits(valid: Wire, beyond
         [found] = frames(encode(msgspec.structs.replace(valid, **{field: value})))
         with pytest.raises(ProtocolError, match=type(valid).__name__):
             decode(*found)
-
-
-@pytest.mark.parametrize("kind", [0x19, 0x1C, 0x1D])
-def test_the_plans_and_reports_of_released_versions_are_skipped(kind: int) -> None:
-    assert decode(kind, msgspec.msgpack.encode([1, [ID]])) is None
 
 
 def test_the_largest_messages_fit_into_a_frame() -> None:
@@ -271,14 +267,13 @@ def test_a_later_hello_may_have_more_fields() -> None:
 
 slices = st.integers(1, SLICE_BYTES_MAX)
 headers = st.builds(
-    lambda swarm, chunk, offset, size, after, role, plan: ChunkHeader(
+    lambda swarm, chunk, offset, size, after, role: ChunkHeader(
         TYPE_CHUNK,
         swarm,
         chunk,
         offset,
         min(offset + size + after, CHUNK_BYTES_MAX),
         role,
-        plan,
         size,
     ),
     key,
@@ -286,8 +281,7 @@ headers = st.builds(
     st.integers(0, CHUNK_BYTES_MAX - SLICE_BYTES_MAX),
     slices,
     st.integers(0, 1 << 20),
-    st.integers(0, 255),
-    st.integers(0, 255),
+    st.sampled_from(Role),
 )
 
 
@@ -298,12 +292,6 @@ def test_a_chunk_header_survives_the_round_trip(header: ChunkHeader) -> None:
     assert unpack_chunk_header(data) == header
 
 
-def test_reserved_bytes_of_a_header_are_ignored() -> None:
-    data = header()
-    assert data[-4:] == bytes(4)
-    assert unpack_chunk_header(data[:-3] + b"new") == unpack_chunk_header(data)
-
-
 def test_a_header_names_the_chunks_of_a_run_up_to_a_limit() -> None:
     assert unpack_chunk_header(header(further=31)).indexes == range(2, 34)
     with pytest.raises(ProtocolError, match="run of 33 chunks"):
@@ -311,7 +299,7 @@ def test_a_header_names_the_chunks_of_a_run_up_to_a_limit() -> None:
 
 
 def header(**fields: int) -> bytes:
-    plain = ChunkHeader(TYPE_CHUNK, 1, 2, 0, 1000, 0, 0, 1000)
+    plain = ChunkHeader(TYPE_CHUNK, 1, 2, 0, 1000, 0, 1000)
     return pack_chunk_header(plain._replace(**fields))
 
 
@@ -320,6 +308,7 @@ def header(**fields: int) -> bytes:
     [
         header(kind=0x13),
         header(kind=0),
+        header(role=3),
         header(slice_bytes=0),
         header(slice_bytes=1001),
         header(offset=1),
@@ -329,10 +318,10 @@ def header(**fields: int) -> bytes:
         header(total=CHUNK_BYTES_MAX, slice_bytes=SLICE_BYTES_MAX + 1),
         header(kind=TYPE_BREAK, slice_bytes=10),
         b"\x00\x00\x00\x00" + header()[4:],
-        b"\x00\x00\x00\x1b" + header()[4:],
+        b"\x00\x00\x00\x17" + header()[4:],
         b"\xff\xff\xff\xff" + header()[4:],
     ],
-    ids=range(13),
+    ids=range(14),
 )
 def test_an_inconsistent_chunk_header_is_refused(data: bytes) -> None:
     with pytest.raises(ProtocolError):

@@ -101,7 +101,7 @@ def test_a_rollback_by_tag_leaves_every_build_however_many_there_are() -> None:
     assert back.is_rolling_back and back.rollback_target() is None
 
 
-@pytest.mark.parametrize(("tags", "result"), [("112", "failed"), ("111", "succeeded")])
+@pytest.mark.parametrize(("tags", "result"), [("112", "failed"), ("111", "unknown")])
 def test_equal_files_have_a_result_for_each_tag_that_nodes_report(tags: str, result: str) -> None:
     reports = [
         Release(name="app", tag=tag, artifact=artifact(1), version=1, state=state)

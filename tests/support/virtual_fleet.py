@@ -19,7 +19,6 @@ from functools import partial
 from typing import Any
 
 from strew import clocks
-from strew.agent.data_folder import PEER_ID_FILE
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
@@ -55,8 +54,6 @@ class Shape:
     has_nat: bool = False
     has_zones: bool = False
     is_strict: bool = False
-    is_upgraded: bool = False
-    """Its data folders are those of a released version, so it starts in clear."""
     will_lock: bool = False
     layout: str = "flat"
     has_hooks: bool = False
@@ -260,9 +257,6 @@ class VirtualFleet:
         settings |= shape.settings.get(host.name, {})
         host.settings = {name: value for name, value in settings.items() if value}
         host.save_settings()
-        if shape.is_upgraded:
-            host.data.mkdir(mode=0o700)
-            write_private(host.data / PEER_ID_FILE, os.urandom(16).hex().encode())
 
     def boot(self, *, with_read_token: bool) -> None:
         """Start all services, and wait until they have met."""

@@ -93,8 +93,8 @@ class Host:
             assert line, self.service.stderr.read()
         return self
 
-    def as_released(self) -> None:
-        """Make the data folder as a released version leaves it."""
+    def with_only_an_id(self) -> None:
+        """Make a data folder that has been used, and has neither a state nor an authority."""
         self.data.mkdir(mode=0o700)
         (self.data / "node.id").write_text(os.urandom(16).hex())
 
@@ -123,7 +123,7 @@ class Host:
     @property
     def state(self) -> str:
         path = self.data / STATE_FILE
-        return path.read_text().strip() if path.exists() else "clear"
+        return path.read_text().strip() if path.exists() else ""
 
 
 def with_key(world: World, name: str, **env: str) -> Host:

@@ -2,7 +2,7 @@
 
 It returns the swarm's actions, written as short lines:
 
-    "a: Request 3"     send this message to a        "a << 3 owned"   send it the chunk, so
+    "a: Request 3"     send this message to a        "a << 3 probe"   send it the chunk, so
     "a: Have 1 2"                                    "unsend a 3"     take it out of a's queue
     "discard a 3"      throw away what arrives       "drop a"         disconnect, with a ban
     "recheck 3"        hash the stored chunk again   "meet b c"       be connected with these
@@ -61,7 +61,7 @@ from strew.swarm.push.planner import GATHER_S, PERIOD_S
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
 from strew.swarm.state.timing import TICK_S
-from strew.swarm.swarm import Swarm
+from strew.swarm.swarm import STREAM_TICK_S, Swarm
 
 KEY = 7
 CHUNK_BYTES = 1000
@@ -100,9 +100,9 @@ def action_text(action: Action) -> str:
 def message_text(message: Wire) -> str:
     name = type(message).__name__
     match message:
-        case Have(_, named) | Passed(_, named):
+        case Have(_, named):
             return " ".join([name, *map(str, named)])
-        case Request() | Renew() | Nack() | Cancel() | BadChunk():
+        case Request() | Renew() | Nack() | Cancel() | BadChunk() | Passed():
             return f"{name} {message.index}"
         case Report():
             return " ".join([name, FINDINGS[message.finding], *message.peers])
@@ -197,11 +197,9 @@ class Board:
         zone: str = "",
         origin: bool = False,
         fit: bool = True,
-        streams: bool = False,
     ) -> list[str]:
-        """Without `streams` the neighbour takes no part in push, like a released node."""
         terms = (PeerId(name), self.bits(ALL if origin else have), zone, origin, fit)
-        return self.play(NeighbourJoined(*terms, host="10.0.0.1", port=7301, streams=streams))
+        return self.play(NeighbourJoined(*terms, host="10.0.0.1", port=7301))
 
     def routes(self, name: str, tree: int = 0, below: Sequence[str] = (), **fields) -> list[str]:
         """A neighbour becomes the parent for the even chunks, or in tree 1 for the odd ones."""
@@ -254,8 +252,8 @@ class Board:
     def cancels(self, name: str, index: int) -> list[str]:
         return self.receives(name, Cancel(KEY, index))
 
-    def passed(self, name: str, *indexes: int) -> list[str]:
-        return self.receives(name, Passed(KEY, list(indexes)))
+    def passed(self, name: str, index: int) -> list[str]:
+        return self.receives(name, Passed(KEY, index))
 
     def complains(self, name: str, index: int) -> list[str]:
         return self.receives(name, BadChunk(KEY, index))
@@ -304,12 +302,23 @@ class Board:
         return lines
 
 
+def pulling(chunks: int = 100, **terms) -> Board:
+    """A node that waits for no plan, because an origin has made it an offer."""
+    board = Board(chunks, **terms)
+    board.joins("first origin", origin=True)
+    board.offers("first origin")
+    board.leaves("first origin")
+    board.wait(STREAM_TICK_S)
+    board.messages.clear()
+    return board
+
+
 def fed(chunks: int = 100, below: Sequence[str] = (), **terms) -> Board:
     """A node that gets the even chunks from p and the odd ones from q. Those `below` have
     subscribed to the even ones."""
     board = Board(chunks, **terms)
     for name in ("p", "q", *below):
-        board.joins(name, streams=True)
+        board.joins(name)
     board.routes("p", 0, below)
     board.routes("q", 1)
     for name in below:
@@ -322,7 +331,7 @@ def planning(names: Sequence[str], board: Board | None = None) -> Board:
     board = board or Board(origin=True)
     board.names(*names)
     for name in names:
-        board.joins(name, streams=True)
+        board.joins(name)
     board.wait(PLANNED_S)
     return board
 

@@ -16,7 +16,7 @@ from strew.swarm.haves import (
 )
 from strew.swarm.state.state import FLOWING_S
 from strew.swarm.state.timing import TICK_S
-from tests.swarm.board import ALL, KEY, Board, containing, fed
+from tests.swarm.board import ALL, KEY, Board, containing, fed, pulling
 
 
 def test_an_offer_is_preceded_by_all_news() -> None:
@@ -26,7 +26,7 @@ def test_an_offer_is_preceded_by_all_news() -> None:
 
 
 def test_no_chunk_is_announced_twice() -> None:
-    board = Board(slots=1)
+    board = pulling(slots=1)
     board.joins("a")
     board.joins("b")
     board.brings("c", 1)
@@ -47,10 +47,10 @@ def test_a_new_neighbour_gets_only_new_haves() -> None:
 def pushed(neighbours: int, chunks: int) -> tuple[Board, list[str]]:
     """A machine that is streamed a chunk at each tick, and the Haves that it sends."""
     board = fed(1000, slots=0)
-    board.joins("released")
-    board.joins("asking", streams=True)
+    board.joins("unfit", fit=False)
+    board.joins("asking")
     for number in range(neighbours):
-        board.joins(f"n{number}", streams=True)
+        board.joins(f"n{number}")
     lines = []
     for chunk in range(chunks):
         lines += board.requests("asking", 999)
@@ -63,7 +63,7 @@ def test_while_streams_flow_only_those_that_request_get_every_batch(neighbours: 
     _, haves = pushed(neighbours, 100)
     turns = [line.split(":")[0] for line in haves if line.startswith("n")]
     assert 1 < len(set(turns)) == len(turns) <= 100 * TICK_S / TURN_S + 1
-    for name in ("released", "asking"):
+    for name in ("unfit", "asking"):
         assert len(containing(haves, name)) >= 100 * TICK_S / BATCH_S_MAX
 
 
@@ -77,7 +77,7 @@ def test_all_neighbours_hear_of_all_chunks_when_push_has_ended() -> None:
 
 def test_many_neighbours_are_told_less_often() -> None:
     """All together they hear about as often as few."""
-    board = Board(100)
+    board = pulling(100)
     names = [f"n{number}" for number in range(20)]
     for name in names:
         board.joins(name)

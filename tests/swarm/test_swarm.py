@@ -10,7 +10,7 @@ from strew.swarm.push.parents import SILENT_S
 from strew.swarm.state.timing import TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
-from tests.swarm.board import ALL, KEY, Board, containing, fed
+from tests.swarm.board import ALL, KEY, Board, containing, fed, pulling
 
 # --- neighbours and their haves -------------------------------------------------------------------
 
@@ -72,7 +72,7 @@ def test_a_swarm_that_was_complete_takes_no_chunk_after_damage(found: tuple[int,
     assert board.rots(1) == []
     assert not board.swarm.have.complete
     assert containing(board.offers("a") + board.wait(30.0), "Request") == []
-    assert board.begins("a", 1, Role.COPIED) == ["discard a 1"]
+    assert board.begins("a", 1, Role.PROBE) == ["discard a 1"]
 
 
 def test_a_complaint_about_a_bad_chunk_makes_its_sender_check_the_disk() -> None:
@@ -131,8 +131,8 @@ def test_an_unrequested_chunk_that_is_arriving_already_is_discarded() -> None:
     board = Board()
     board.joins("a", {1})
     board.joins("b", {1})
-    assert board.begins("a", 1, Role.COPIED) == []
-    assert board.begins("b", 1, Role.COPIED) == ["discard b 1"]
+    assert board.begins("a", 1, Role.PROBE) == []
+    assert board.begins("b", 1, Role.PROBE) == ["discard b 1"]
 
 
 def test_a_peer_that_sends_only_duplicates_is_banned() -> None:
@@ -151,7 +151,7 @@ def test_a_peer_that_sends_duplicates_is_told_what_is_here() -> None:
     board.joins("b", ALL)
     for chunk in range(10):
         board.brings("a", chunk)
-    answers = [board.begins("b", chunk, Role.COPIED) for chunk in range(DUPLICATES_CORRECTED + 1)]
+    answers = [board.begins("b", chunk, Role.PROBE) for chunk in range(DUPLICATES_CORRECTED + 1)]
     assert answers[-2:] == [
         ["b: Have 0 1 2 3 4 5 6 7 8 9", f"discard b {DUPLICATES_CORRECTED - 1}"],
         [f"discard b {DUPLICATES_CORRECTED}"],
@@ -165,7 +165,7 @@ def test_a_useful_chunk_forgives_duplicates() -> None:
     for chunk in range(2, 10):
         for _ in range(DUPLICATES_MAX // 2):
             board.begins("a", 1)
-        board.brings("a", chunk, Role.COPIED)
+        board.brings("a", chunk, Role.PROBE)
     assert board.drops == []
 
 
@@ -177,7 +177,7 @@ def test_a_swarm_without_neighbours_needs_no_ticks() -> None:
 
 
 def test_a_fetching_swarm_needs_ticks_and_a_seed_among_seeds_none() -> None:
-    board = Board()
+    board = Board(fit=False)
     board.joins("a", ALL)
     assert board.swarm.deadline() == board.now + TICK_S
     seed = Board(have=ALL)
@@ -200,8 +200,8 @@ def test_received_bytes_are_counted_by_source() -> None:
     board = Board()
     board.joins("o", origin=True)
     board.joins("a", {2})
-    board.brings("o", 1, Role.OWNED)
-    board.brings("a", 2, Role.COPIED)
+    board.brings("o", 1, Role.PROBE)
+    board.brings("a", 2, Role.PROBE)
     assert board.swarm.traffic() == {
         "received_bytes": 2000,
         "received_origin_bytes": 1000,
@@ -222,7 +222,7 @@ def test_without_neighbours_the_downlink_is_starting() -> None:
 
 
 def test_chunks_that_only_the_origin_has_cannot_be_requested() -> None:
-    board = Board()
+    board = pulling()
     board.joins("o", origin=True)
     assert link_states(board) == LinkStates(Downlink.NOWHERE, Uplink.UNWANTED, 0, awaiting=True)
     board.joins("a", {1, 2})
@@ -230,7 +230,7 @@ def test_chunks_that_only_the_origin_has_cannot_be_requested() -> None:
 
 
 def test_the_downlink_from_offer_to_chunk() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
     board.joins("b", {2})
     assert link_states(board).down is Downlink.UNOFFERED
@@ -261,7 +261,7 @@ def test_a_complete_node_is_finishing() -> None:
 
 
 def test_the_uplink_sends_or_is_unanswered_or_unwanted() -> None:
-    board = Board(have={1, 2})
+    board = pulling(have={1, 2})
     assert link_states(board).up is Uplink.UNWANTED, "nobody is there"
     board.joins("a", {1, 2, 3})
     assert link_states(board).up is Uplink.UNWANTED

@@ -228,7 +228,7 @@ class Node:
             joined = NeighbourJoined(
                 peer, neighbour.have, neighbour.zone, neighbour.publishes, neighbour.fit
             )
-            self._meet(key, joined, neighbour.streams, now)
+            self._meet(key, joined, now)
 
     def _on_other(self, event: Event, now: float) -> None:
         match event:
@@ -451,7 +451,7 @@ class Node:
             credit=self._credit,
             stall_s=self._stall_s,
         )
-        swarm.earlier_traffic, swarm.may_plan = event.traffic, not self.sites.is_mixed
+        swarm.earlier_traffic = event.traffic
         part = self.participations[key] = Participation(swarm, event, now)
         chosen = self._first_neighbours(part)
         for peer in chosen if part.listed and not part.only_sources else ():
@@ -476,8 +476,7 @@ class Node:
         links, key = self._discovery.links, part.swarm.key
         if part.swarm.have.complete:
             return ()
-        early = [links[peer].early_joins[key] for peer in self.joined_early(key)]
-        is_pushed = bool(early) and all(join.streams for join in early)
+        is_pushed = any(self.joined_early(key))
         is_special = part.origin or part.only_sources or any(self.sites.peers(far=True))
         if is_special or not (is_pushed and part.listed) or len(links) <= FIRST_JOINS:
             return links
@@ -684,17 +683,17 @@ class Node:
             self._out.append(Disconnect(peer, reason))
             return
         joined = NeighbourJoined(peer, have, canonical(join.zone), join.origin, join.fit)
-        self._meet(key, joined, join.streams, now)
+        self._meet(key, joined, now)
         self._out += [Send(peer, have) for have in part.missed_haves(peer)]
 
-    def _meet(self, key: int, joined: NeighbourJoined, streams: bool, now: float) -> None:
+    def _meet(self, key: int, joined: NeighbourJoined, now: float) -> None:
         """Tell a swarm of a neighbour that is new, or has become far or near, and of its link."""
         peer, zone = joined.peer, joined.zone
         part, link = self.participations[key], self._discovery.links[peer]
         is_far = self.sites.is_far(peer)
         event = NeighbourJoined(
             *(peer, joined.have, zone, joined.origin, joined.fit, link.dialled),
-            *(link.host, link.port, is_far, self.sites.rtt_s(peer), streams),
+            *(link.host, link.port, is_far, self.sites.rtt_s(peer)),
         )
         self._to_swarm(key, event, now)
         if part.is_filled_from((link.host, link.port)):

@@ -230,7 +230,6 @@ class Participation:
             self.swarm.fit and not to_source,
             b"" if to_source else self.notice,
             self.listed,
-            streams=True,
         )
 
 

@@ -55,7 +55,7 @@ CONTACTS = 3
 with its sponsor."""
 
 ASK_AGAIN = Backoff(2.0, 120.0)
-"""Pauses between attempts to find a sponsor. Released versions never answer."""
+"""Pauses between attempts to find a sponsor."""
 
 DIAL_AFTER_S = 8.0
 """Wait before a sponsor is dialled. Lower: this dial replaces the link that the mesh makes."""
@@ -258,7 +258,7 @@ class Resting:
         resting link take its loss for the death of the other."""
         if peer in self.sponsoring.silent_s:
             return self.sponsoring.end(peer, now)
-        if peer == self._asked:  # it may come back with a newer version
+        if peer == self._asked:  # it may have restarted
             self._asked, self._attempts, self._ask_s = None, 0, now
         return self._wake(now) if peer == self.sponsor else []
 
@@ -367,7 +367,7 @@ class Resting:
 
     def _is_busy(self, peer: PeerId) -> bool:
         """Whether the link to a peer must stay open: either end lacks chunks, or the peer has
-        dialled again at once. A released version does that, which costs more than an open link."""
+        dialled again at once, which costs more than an open link."""
         link = self._links[peer]
         is_back = link.since_s < self._closed_s.get(peer, -math.inf) + IDLE_S
         if is_back and not link.dialled:

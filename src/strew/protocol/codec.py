@@ -1,13 +1,13 @@
 """Encoding and decoding of peer messages, with size limits; without I/O.
 
 A frame has a length (4 bytes, big-endian, of all that follows), a type byte and a body. Control
-messages are msgpack arrays, so later versions can append fields. Unknown types are skipped. Chunks
-are sent on the data connection in slices, each with a fixed header:
+messages are msgpack arrays. Chunks are sent on the data connection in slices, each with a fixed
+header:
 
     length u32 · type u8 = 0x40 · swarm u64 · index u32 · offset u32 · total u32 · role u8 ·
-    plan u8 · form u8 · further u8 · 3 bytes of zeros, reserved
+    form u8 · further u8
 
-(length - 28) bytes of payload follow.
+(length - 24) bytes of payload follow.
 
 README.md in this folder describes the protocol for other implementations.
 """
@@ -36,6 +36,7 @@ from strew.protocol.messages import (
     Passed,
     Renew,
     Request,
+    Role,
     Wire,
     ZoneText,
 )
@@ -60,8 +61,7 @@ SLICE_BYTES_MAX = 3 << 19
 average and mostly fit into one slice."""
 
 INTERLEAVED_MAX = 8
-"""Chunks that may be unfinished on a data connection, each of another swarm. Earlier releases allow
-one."""
+"""Chunks that may be unfinished on a data connection, each of another swarm."""
 
 CHUNK_BYTES_MAX = 8 << 20
 """Largest chunk allowed in a manifest: twice the largest average. No run is longer either."""
@@ -121,16 +121,15 @@ _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
 _ENCODER = msgspec.msgpack.Encoder()
 _FRAME = struct.Struct("!IB")
-_CHUNK = struct.Struct("!IBQIIIBBBB3x")
+_CHUNK = struct.Struct("!IBQIIIBBB")
 CHUNK_HEADER_BYTES = _CHUNK.size
 _CHUNK_BODY_BYTES = CHUNK_HEADER_BYTES - 4
 
 
 class ChunkHeader(NamedTuple):
-    """Header of a slice. `total` is the length of the chunk or its record in bytes. `plan` is sent
-    as 0 and ignored; earlier versions name a plan there. `form` has the bits of
-    strew.protocol.packing.Form. In a run, this many `further` chunks follow the first, and `offset`
-    and `total` count the bytes of all."""
+    """Header of a slice. `total` is the length of the chunk or its record in bytes. `form` has the
+    bits of strew.protocol.packing.Form. In a run, this many `further` chunks follow the first, and
+    `offset` and `total` count the bytes of all."""
 
     kind: int
     swarm: int
@@ -138,7 +137,6 @@ class ChunkHeader(NamedTuple):
     offset: int
     total: int
     role: int
-    plan: int
     slice_bytes: int
     form: int = 0
     further: int = 0
@@ -181,14 +179,12 @@ def encode(message: Wire) -> bytes:
     return frame(_NUMBERS[type(message)], _ENCODER.encode(message))
 
 
-def decode(kind: int, body: bytes | memoryview) -> Wire | None:
-    """The message of a frame; None for a type this version does not know.
-
-    Raises ProtocolError for a body that does not fit its type.
-    """
+def decode(kind: int, body: bytes | memoryview) -> Wire:
+    """The message of a frame. Raises ProtocolError for an unknown type, and for a body that does
+    not fit its type."""
     decoder = _DECODERS.get(kind)
     if decoder is None:
-        return None
+        raise ProtocolError(f"frame of the unknown type {kind} on a control connection")
     try:
         return decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -220,7 +216,7 @@ def decode_hello(body: bytes) -> Hello:
 
 
 def pack_chunk_header(header: ChunkHeader) -> bytes:
-    """Encode the 32 bytes before a slice."""
+    """Encode the 28 bytes before a slice."""
     return _CHUNK.pack(
         _CHUNK_BODY_BYTES + header.slice_bytes,
         header.kind,
@@ -229,7 +225,6 @@ def pack_chunk_header(header: ChunkHeader) -> bytes:
         header.offset,
         header.total,
         header.role,
-        header.plan,
         header.form,
         header.further,
     )
@@ -237,7 +232,7 @@ def pack_chunk_header(header: ChunkHeader) -> bytes:
 
 def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
     """Decode a slice header. Raises ProtocolError if its lengths are too large or inconsistent."""
-    length, kind, swarm, index, offset, total, role, plan, form, further = _CHUNK.unpack(data)
+    length, kind, swarm, index, offset, total, role, form, further = _CHUNK.unpack(data)
     slice_bytes = length - _CHUNK_BODY_BYTES
     if kind not in (TYPE_CHUNK, TYPE_BREAK):
         raise ProtocolError(
@@ -247,9 +242,11 @@ def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
         raise ProtocolError(f"slice of {slice_bytes} bytes of a chunk of {total}: too large")
     if offset + slice_bytes > total or (kind == TYPE_CHUNK) != (slice_bytes > 0):
         raise ProtocolError(f"slice of {slice_bytes} bytes at {offset} in a chunk of {total}")
+    if role > Role.STREAMED:
+        raise ProtocolError(f"slice with the unknown role {role}")
     if further >= RUN_CHUNKS_MAX:
         raise ProtocolError(f"run of {further + 1} chunks; the maximum is {RUN_CHUNKS_MAX}")
-    return ChunkHeader(kind, swarm, index, offset, total, role, plan, slice_bytes, form, further)
+    return ChunkHeader(kind, swarm, index, offset, total, role, slice_bytes, form, further)
 
 
 class FrameReader:

@@ -1,7 +1,7 @@
 """Completes the saved history of a NAME with what its other records say.
 
-The saved history may lag behind. So a command may be killed at any point, released commands may
-take turns with it, and a NAME that is pushed only once needs no saved history.
+The saved history may lag behind. So a command may be killed at any point, and a NAME that is
+pushed only once needs no saved history.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -44,7 +44,7 @@ def history_of(
 ) -> History:
     """The history of a NAME, from its records and all its tags. `stored` are artifacts that can be
     activated although their tag was pushed again. `former_tag` may know the tag of such an artifact
-    if a released command has saved its activation."""
+    if its activation was saved without a mark."""
     by_tag = {tag_in(record): record for record in sorted(names.current_tags(name), key=rank)}
     saved, tags = names.find(SavedHistory, name), names.tags(name)
     describe = _Describer(by_tag, tags, stored, former_tag)
@@ -124,8 +124,8 @@ def _wave_in_force(
 def _with_previous(
     history: History, previous: Publication, current: Publication, tags: Tags
 ) -> History:
-    """Add what was active before `current`, if the record does not know it: a released command has
-    activated it, or one that could not save the history."""
+    """Add what was active before `current`, if the record does not know it because its activation
+    was not saved in the history."""
     known = [entry for entry in history.activations if entry.is_of(previous.artifact)]
     way = history.activating(current.artifact, 0, tags.meaning(current).tag).rollback_target()
     if previous.artifact == current.artifact or (way is not None and way.is_of(previous.artifact)):

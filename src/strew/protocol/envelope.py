@@ -1,9 +1,9 @@
 """The border between the fleet's records and the publications in which they travel.
 
-Released versions know only names. So a record is sent and stored as a withdrawn name, which they
-verify, keep and relay: the reference has its kind and subject, and the field for the file name has
-a text. `_encoded` has the reference and the text of each kind. A publication that has arrived is
-passed on as it is, never encoded again.
+A record is sent and stored as a withdrawn name, so it is verified, kept and relayed like one. The
+reference has its kind and subject, and the field for the file name has a text. `_encoded` has the
+reference and the text of each kind. A publication that has arrived is passed on as it is, never
+encoded again.
 
 A withdrawal, an eviction and a lock take something away, so they count whatever their text is. Any
 other record with a damaged text is Unknown.
@@ -63,7 +63,7 @@ _OWN_NAMES: Final = tuple(f"{name}:" for name in (*RECORD_NAMES, _FORGOTTEN_NAME
 
 _REFERENCES: Final[dict[type, str]] = {
     SavedHistory: "{}:strew.history",
-    SavedTags: "{}:strew.history.9",  # released versions reserve ten pages, and use eight
+    SavedTags: "{}:strew.history.9",  # ten pages are reserved, and eight are used
     Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
     Eviction: EVICTED_NAME + ":{}",
@@ -122,7 +122,7 @@ _CHANGE: Final = re.compile(
     re.ASCII,
 )
 """Action, unix seconds, artifact, tag, token, its name, and source. The longest one fits a page.
-The version may follow as a word of its own, which released versions skip."""
+The version may follow as a word of its own."""
 
 
 def reference_for(kind: type, subject: str = "") -> str:

@@ -14,8 +14,8 @@ def is_forgotten(
     """Whether a machine that is not here was forgotten after it came last.
 
     `incarnation` is its highest one that is known. Announces have none, so `outlived` is the
-    version of the record that was known when the machine began to announce. Only the records of
-    released versions are compared with `came_s`, the unix time at which it came."""
+    version of the record that was known when the machine began to announce. Only a record without
+    an incarnation is compared with `came_s`, the unix time at which it came."""
     found = names.find(Forgetting, peer)
     if found is None:
         return False

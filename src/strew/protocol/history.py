@@ -1,9 +1,8 @@
 """The history of a NAME: its last activations with their results, and where a rollback leads.
 
 The history is saved as a record (strew.protocol.records), so nothing is downloaded for it.
-A tag for each activation would have released nodes install old versions, and a new field would be
-unsigned. `NAME:previous` follows from the history, because it holds the files on released nodes.
-Of two records that are saved at once without a shared database, the later replaces the other.
+`NAME:previous` follows from the history. Of two records that are saved at once without a shared
+database, the later replaces the other.
 
 A version is a tag, and a *build* is a tag with the artifact that it named. Each activation is of
 one build. The tags are saved in a second record (strew.protocol.tags).
@@ -314,15 +313,11 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, activations=tuple(entries))
 
     def _about(self, place: int, releases: Iterable[Release]) -> list[Release]:
-        """The reports about an activation. Released nodes report equal files by their oldest tag.
-        So if no report has the tag, all count for the last activation of these files."""
-        entry, *later = self.activations[place:]
-        alike = [release for release in releases if entry.is_of(release.artifact)]
-        own = [release for release in alike if release.tag == entry.tag]
+        """The reports about an activation: those of its files, unless they have the tag of another
+        activation."""
+        entry = self.activations[place]
         others = {e.tag for e in self.activations if e.is_of(entry.artifact)} - {entry.tag}
-        if own or any(other.is_of(entry.artifact) for other in later):
-            return [release for release in alike if release.tag not in others]
-        return alike
+        return [r for r in releases if entry.is_of(r.artifact) and r.tag not in others]
 
     def marks(self) -> tuple[Mark, ...]:
         """The tags of the activations, to be saved."""
@@ -356,8 +351,8 @@ def _with_result(entry: Activation, releases: Iterable[Release]) -> Activation:
 
 
 def with_moments(history: History) -> Iterator[tuple[Activation, int]]:
-    """Each activation with its Mark.moment. Its place would not do: released commands drop
-    activations, and leave the marks as they are."""
+    """Each activation with its Mark.moment. Its place would not do: the history and the marks are
+    separate records, and one may be saved without the other."""
     seen: Counter[tuple[str, int]] = Counter()
     for entry in history.activations:
         key = short_id(entry.artifact), entry.activated_s

@@ -78,8 +78,8 @@ def rollback_in(new: History, old: History | None, now_s: float) -> NameChange |
 
 
 def page_with(change: NameChange, name: str, names: NameIndex) -> Page | None:
-    """The page that takes a change. None if released versions have given all their tags to
-    artifacts. A page with changes that this version cannot read is not continued."""
+    """The page that takes a change. None if saved names give the tags of all pages to
+    artifacts. A page with changes that cannot be read is not continued."""
     if pages := names.of_kind(Page, name):
         last, envelope = max(pages, key=lambda page: rank(page.envelope))
         longer = replace(last, changes=(*last.changes, change))

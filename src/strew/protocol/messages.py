@@ -50,11 +50,9 @@ class Role(IntEnum):
 
     SERVED = 0
     """Pull: the receiver requested it."""
-    OWNED = 1
-    """A probe of the origin, or the push of an earlier release. It is answered with `Passed`."""
-    COPIED = 2
-    """The push of an earlier release."""
-    STREAMED = 3
+    PROBE = 1
+    """The origin measures its uplink (strew.swarm.push.probe). It is answered with `Passed`."""
+    STREAMED = 2
     """Push: the receiver has subscribed to it."""
 
 
@@ -85,12 +83,11 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     takes part too.
 
     `fit`: it accepts a place in a plan. A node that fetches only from sources named by its user
-    does not. `origin`: the artifact was published there. `streams`: it knows the messages of
-    strew.protocol.streams, as no earlier release does.
+    does not. `origin`: the artifact was published there.
 
     `notice` says, signed, under which name the artifact is about to be published. A swarm that is
     not `listed` is known to no tracker, gossip or hash table. Either asks a receiver that is not in
-    the swarm to take part (`Invited`); earlier releases skip both fields and answer `Leave`.
+    the swarm to take part (`Invited`).
     """
 
     artifact: str
@@ -101,7 +98,6 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     fit: bool = True
     notice: bytes = b""
     listed: bool = True
-    streams: bool = False
 
 
 class Leave(Wire, frozen=True, array_like=True, gc=False):
@@ -159,9 +155,9 @@ class PlanMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Passed(Wire, frozen=True, array_like=True, gc=False):
-    """The sender has these chunks, which came with the role OWNED."""
+    """The sender has this chunk, which came with the role PROBE."""
 
-    indexes: list[int]
+    index: int
 
 
 class BadChunk(Wire, frozen=True, array_like=True, gc=False):
@@ -174,13 +170,11 @@ class Distance(Wire, frozen=True, array_like=True, gc=False):
     """Whether the sender takes the receiver to be in another site (strew.protocol.sites). It is the
     first message on a link, and about no swarm.
 
-    `apart_s`: for this long the zone of both is a site of its own. `streams`: the sender's
-    release has streams, which an origin must know before any Join comes.
+    `apart_s`: for this long the zone of both is a site of its own.
     """
 
     is_far: bool
     apart_s: float = 0.0
-    streams: bool = False
 
 
 # --- datagrams ----------------------------------------------------------------------------------
@@ -215,7 +209,6 @@ class NeighbourJoined(Event, frozen=True, gc=False):
     port: int = 0
     is_far: bool = False
     rtt_s: float = 0.0
-    streams: bool = False
 
 
 class SourceFound(Event, frozen=True, gc=False):

@@ -1,6 +1,6 @@
 """Messages about how fast chunks may be sent. The agent handles them; no swarm sees them.
 
-Earlier releases skip all of them. Rates are in bytes/s, and 0 stands for none.
+Rates are in bytes/s, and 0 stands for none.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """What peers tell each other about packed chunks (strew.packing). A swarm only learns who has a
-base. Releases without packing skip it, so they get every chunk as it is."""
+base."""
 
 from __future__ import annotations
 

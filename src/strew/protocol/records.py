@@ -125,7 +125,7 @@ class Issuing(msgspec.Struct, frozen=True):
 
 class Forgetting(msgspec.Struct, frozen=True):
     """A machine is retired; see strew.protocol.forgotten. `incarnation` is its last one: 0 if
-    gossip never knew it, and None in the records of released versions."""
+    gossip never knew it, and None if the record's text is empty."""
 
     peer: str
     incarnation: int | None = None

@@ -11,8 +11,8 @@ The first of these rules that applies decides:
    this verdict to the other end: a link that is made during a transfer may never see empty queues.
    It is in the main site if its random sample of the fleet is near, and few peers call it far.
 
-Each end of a link sends its verdict (`Distance`), and the link is far if either says so. Earlier
-releases send none, and are treated as near, as they treat everybody.
+Each end of a link sends its verdict (`Distance`), and the link is far if either says so. It counts
+as near until the peer's verdict has come.
 """
 
 from __future__ import annotations
@@ -36,10 +36,6 @@ this multiple of the shortest, and up to this time. Beyond that push cannot fill
 FAR_ZONE_RATIO = 0.125
 """If this share of the linked machines of a zone is far, others of that zone may be too. Machines
 without a zone count as one zone."""
-
-MIXED_RATIO = 0.25
-"""The share of earlier releases that a site with streams can serve. Streams leave them little of
-each uplink: with half of the machines, they need 2.3 times one download, and pull alone 1.4."""
 
 APART_S = 3600.0
 """How long a zone with a slow link is a site of its own. Then push is tried again."""
@@ -92,16 +88,9 @@ class Sites:
         return self._links[peer].rtt_s
 
     def peers(self, *, far: bool) -> list[PeerId]:
-        """The linked peers in other sites, or in this one. Earlier releases are in neither list."""
+        """The linked peers in other sites, or in this one, whose verdict has come."""
         links = self._links.items()
         return [peer for peer, link in links if link.received is not None and link.is_far == far]
-
-    @property
-    def is_mixed(self) -> bool:
-        """Whether so many linked peers of this site lack streams that all should pull."""
-        links = self._links.values()
-        near = [link.received.streams for link in links if link.received and not link.is_far]
-        return near.count(False) > MIXED_RATIO * len(near)
 
     def far_zones(self) -> set[str]:
         """The zones whose machines cannot be taken to be in this site."""
@@ -212,7 +201,7 @@ class Sites:
         apart_s = max(0.0, self._apart_until_s - now) if link.zone == self._zone else 0.0
         sent = link.sent
         if sent is None or sent.is_far != seems_far or (apart_s > 0.0) != (sent.apart_s > 0.0):
-            link.sent = Distance(0, seems_far, apart_s, streams=True)
+            link.sent = Distance(0, seems_far, apart_s)
             actions.append(Send(peer, link.sent))
         is_far = link.received is not None and (seems_far or link.received.is_far)
         if is_far != link.is_far:

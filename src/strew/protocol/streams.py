@@ -1,5 +1,5 @@
 """The messages of push: routes go down the trees, subscriptions and reports go up
-(strew.swarm.push). They are sent only to peers whose Join has `streams`.
+(strew.swarm.push).
 
 Sets of chunks are bitfields, as in a Join."""
 

@@ -1,13 +1,13 @@
 """Which tag a pointer or an activation means.
 
-A version is a tag, but pointers and the saved history have only artifacts, and released versions
-must still read both. So each NAME has one more record, with *marks*: one for each activation, one
-for each pointer, and one for the pointer that a command is about to publish.
+A version is a tag, but pointers and the saved history have only artifacts. So each NAME has one
+more record, with *marks*: one for each activation, one for each pointer, and one for the pointer
+that a command is about to publish.
 
 Most pointers are *evident*, and need no mark beforehand: they name the newest version, whose files
 have no other tag. Before any other pointer, a command saves its mark. A node that gets such a
-pointer first can therefore tell that a record is missing. Released commands save no marks. Their
-pointers mean the tag under which the files were active last, or else the oldest one.
+pointer first can therefore tell that a record is missing. A pointer that was saved without marks
+means the tag under which the files were active last, or else the oldest one.
 """
 
 from __future__ import annotations

@@ -114,7 +114,7 @@ class Haves:
         lacking = [n for n in state.neighbours.values() if not n.have.complete]
         since_s = now - REQUESTING_S - state.hop.silence_s
         for neighbour in lacking:
-            if neighbour.requested_s > since_s or not (neighbour.streams and neighbour.fit):
+            if neighbour.requested_s > since_s or not neighbour.fit:
                 self.catch_up(neighbour)
         if lacking and now >= self._turn_s:
             self._turn_s = now + max(TURN_S, state.hop.silence_s)

@@ -77,13 +77,6 @@ class Receiving:
             is_wanted = self._on_near(sender, index, event.role, now)
         if not is_wanted:
             state.actions.append(Discard(event.peer, state.key, index))
-            if sender is None or not sender.streams:  # a probe would seem quick
-                self._acknowledge(event)
-
-    def _acknowledge(self, event: ChunkArriving | ChunkStored) -> None:
-        """Answer a probe (`probe`), or let an origin of an earlier release send its next chunk."""
-        if event.role == Role.OWNED:
-            self._state.actions.append(Send(event.peer, Passed(event.swarm, [event.index])))
 
     def _on_streamed(self, sender: Neighbour, event: ChunkArriving, now: float) -> bool:
         """A run of a stream begins to arrive. Returns whether it is wanted."""
@@ -138,7 +131,8 @@ class Receiving:
         if event.role != Role.STREAMED or state.incoming.senders():
             for index in run:
                 self._pull.on_stored(sender, index, now)
-            self._acknowledge(event)
+            if event.role == Role.PROBE:
+                state.actions.append(Send(event.peer, Passed(event.swarm, event.index)))
         if state.far:
             for index in run:
                 self._importing.on_stored(far, index, now)
@@ -161,7 +155,7 @@ class Receiving:
         else:
             self._early_bytes[event.peer] = self._early_bytes.get(event.peer, 0) + new_bytes
         self._haves.add(run if new == chunks else indexes_of(new), now)
-        if event.role == Role.OWNED and event.peer == self._push.origin:
+        if event.role == Role.PROBE and event.peer == self._push.origin:
             for parent in filter(state.is_free_for, self._push.parents.carrying(new)):
                 state.send_chunk(parent, event.index, now)
         self._tell_parents(new, but=sender if event.role == Role.STREAMED else None)

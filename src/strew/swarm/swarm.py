@@ -130,8 +130,6 @@ class Swarm:
         self.fit = fit
         self.earlier_traffic: Mapping[str, int] = {}
         """What `traffic` starts with."""
-        self.may_plan = True
-        """False if this node, as an origin or gateway, only serves requests."""
         state = SwarmState(key, me, zone, lengths, have.copy(), slots, rng, origin)
         self._state = state
         state.takes_offers = not origin or takes_over or have.complete
@@ -239,7 +237,7 @@ class Swarm:
         even if it has lost chunks: the store's copy takes none until a repair has opened it, and
         that repair opens a new swarm."""
         state = self._state
-        if self._push.planner is not None and self.may_plan:
+        if self._push.planner is not None:
             self._push.planner.decide(now)
         if state.neighbours:
             if state.slots.free <= 0 or state.withheld:
@@ -511,7 +509,6 @@ class Swarm:
         neighbour = Neighbour(
             *(event.peer, event.have, event.zone, near, event.origin, event.fit, now),
             publishes=event.origin,
-            streams=event.streams,
             host=event.host,
             port=event.port,
             is_far=event.is_far,

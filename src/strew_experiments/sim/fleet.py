@@ -175,8 +175,6 @@ class Machine:
     """It knows only the origin's address when it starts."""
     has_old_version: bool = False
     """It starts with the chunks that did not change (`unchanged_chunks`)."""
-    old_release: bool = False
-    """It ignores notices, and waits for the name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +235,6 @@ class SimFleet:
         for machine, identity in pairs:
             peer = self._peer(identity, machine)
             peer.corrupts, peer.stalled = machine.corrupts, machine.stalled
-            peer.old_release = machine.old_release
             peer.started_s = machine.starts_s
             self.peers.append(peer)
         self.wanted = sum(not (m.corrupts or m.stalled) for m in machines)

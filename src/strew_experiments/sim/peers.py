@@ -14,8 +14,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
-import msgspec
-
 from strew.net.payload.sending import UNSENT_BYTES_MAX
 from strew.node import Node
 from strew.node.peers import Address
@@ -163,8 +161,7 @@ class Shared:
 
 
 class SimPeer:
-    """One machine. One that `corrupts` sends wrong bytes, a `stalled` one only begins to send. One
-    of an `old_release` does not see the fields of a Join that invite it."""
+    """One machine. One that `corrupts` sends wrong bytes, a `stalled` one only begins to send."""
 
     def __init__(self, shared: Shared, node: Node, host: Host, address: Address) -> None:
         self.network = shared.network
@@ -178,7 +175,6 @@ class SimPeer:
         self.alive = True
         self.corrupts = False
         self.stalled = False
-        self.old_release = False
         self.on_stored: Callable[[SimPeer], None] | None = None
         self.done_s: float | None = None
         self.started_s = 0.0
@@ -248,8 +244,6 @@ class SimPeer:
             size_bytes += 3 * len(message.indexes)
         elif isinstance(message, Join):
             size_bytes += 90 + len(message.have) + len(message.notice)
-            if link.far.old_release:
-                message = msgspec.structs.replace(message, notice=b"", listed=True)
         elif isinstance(message, Route):
             size_bytes += MEMBER_BYTES * (1 + len(message.below)) + len(message.chunks)
         elif isinstance(message, Subscribe):

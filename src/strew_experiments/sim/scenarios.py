@@ -120,8 +120,6 @@ def kind_of(machine: Machine) -> str:
         return "cut off"
     if machine.has_old_version:
         return "old version"
-    if machine.old_release:
-        return "old release"
     return "late" if machine.starts_s > 0.0 else ""
 
 
@@ -185,10 +183,9 @@ def update_bound(config: SimConfig, machines: Sequence[Machine]) -> Bounds:
 
 
 def source_bound(config: SimConfig, machines: Sequence[Machine]) -> Bounds:
-    """The time in which the source sends the file. Machines that wait for the name need F/B after
-    that."""
+    """The time in which the source sends the file."""
     source_s = line_s(config) / min(1.0, config.source_ratio)
-    return {kind_of(m): source_s + line_s(config) * m.old_release for m in machines}
+    return {kind_of(m): source_s for m in machines}
 
 
 # --- networks of sites ---------------------------------------------------------------------------
@@ -248,11 +245,6 @@ def _slow(config: SimConfig, machines: list[Machine], rng: random.Random) -> Non
 def _slow_quarter(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
     for machine in _drawn(config, machines, QUARTER, rng):
         machine.up_ratio = machine.down_ratio = QUARTER
-
-
-def _half_is_old_release(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
-    for machine in _drawn(config, machines, HALF, rng):
-        machine.old_release = True
 
 
 def _one_is_late(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
@@ -553,15 +545,6 @@ _ALL = (
         bound=source_bound,
         changes={"source_ratio": TENTH},
         fleet_type=UploadFleet,
-    ),
-    Scenario(
-        name="upload-mixed",
-        meaning="an upload; half of the machines run an old release and wait for the name",
-        formula="F/B; 2 F/B with the old release",
-        bound=source_bound,
-        machines=_half_is_old_release,
-        fleet_type=UploadFleet,
-        nodes_min=2,
     ),
     Scenario(
         name="mirror",

@@ -145,7 +145,7 @@ class Parts:
     def header(self, role: Role = Role.SERVED) -> ChunkHeader:
         """Of the first chunk, which comes in one slice."""
         size = self.manifest.lengths[0]
-        return ChunkHeader(TYPE_CHUNK, self.key, 0, 0, size, role, 0, size)
+        return ChunkHeader(TYPE_CHUNK, self.key, 0, 0, size, role, size)
 
     def begins(self, link: Link, role: Role = Role.SERVED) -> bool:
         return self.arrivals.begins(link, self.header(role))  # type: ignore[arg-type]
@@ -246,12 +246,12 @@ def parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Parts:
 
 def test_of_two_links_with_one_pushed_chunk_the_first_has_it(parts: Parts) -> None:
     one, other = Link(PEER, Beside()), Link(OTHER, Beside())
-    assert parts.begins(one, Role.COPIED)
-    assert not parts.begins(other, Role.COPIED)
+    assert parts.begins(one, Role.PROBE)
+    assert not parts.begins(other, Role.PROBE)
     parts.comes(one)
-    assert not parts.begins(other, Role.COPIED)  # stored, but the node does not know it yet
+    assert not parts.begins(other, Role.PROBE)  # stored, but the node does not know it yet
     one.data_loop.deliver()
-    assert parts.events == [ChunkStored(PEER, parts.key, 0, role=Role.COPIED)]
+    assert parts.events == [ChunkStored(PEER, parts.key, 0, role=Role.PROBE)]
     parts.wants = False
     other.data_loop.deliver()
     assert parts.arriving_from == [PEER, OTHER, OTHER]
@@ -276,14 +276,14 @@ def test_what_the_node_discards_later_is_not_stored(parts: Parts) -> None:
     parts.comes(link)
     link.data_loop.deliver()
     assert (parts.events, parts.released) == ([], 1)
-    assert parts.begins(link, Role.COPIED)  # nobody claims it any more
+    assert parts.begins(link, Role.PROBE)  # nobody claims it any more
 
 
 def test_the_node_hears_that_a_chunk_it_wanted_was_left_out(parts: Parts) -> None:
     """The other link's copy fails after this one's header came."""
     one, other = Link(PEER, Beside()), Link(OTHER, Beside())
-    assert parts.begins(one, Role.COPIED)
-    assert not parts.begins(other, Role.COPIED)
+    assert parts.begins(one, Role.PROBE)
+    assert not parts.begins(other, Role.PROBE)
     parts.comes(one, damaged=True)
     one.data_loop.deliver()
     other.data_loop.deliver()
@@ -291,17 +291,17 @@ def test_the_node_hears_that_a_chunk_it_wanted_was_left_out(parts: Parts) -> Non
         ChunkCorrupt(PEER, parts.key, 0),
         ChunkAborted(OTHER, parts.key, 0),
     ]
-    assert parts.begins(other, Role.COPIED)
+    assert parts.begins(other, Role.PROBE)
 
 
 def test_a_lost_link_gives_its_chunk_back_and_the_node_hears_no_more_of_it(parts: Parts) -> None:
     one, other = Link(PEER, Beside()), Link(OTHER, Beside())
-    assert parts.begins(one, Role.COPIED)
+    assert parts.begins(one, Role.PROBE)
     one.closed = True
     assert parts.arrivals.give_up(one)  # type: ignore[arg-type]
     one.data_loop.deliver()
     assert (parts.arriving_from, parts.events) == ([], [])
-    assert parts.begins(other, Role.COPIED)
+    assert parts.begins(other, Role.PROBE)
 
 
 def test_a_chunk_that_is_not_in_the_manifest_ends_the_connection(parts: Parts) -> None:

@@ -83,7 +83,7 @@ class Chain:
         links = self.parent._network.links.port.links
         await until(lambda: len(links) == 2 and all(n.driver.participation(key) for n in both))
         self.link = links[self.relay.identity.node]
-        self.link.send(Join(key, artifact, Bitfield(chunks).to_wire(), chunks, streams=True))
+        self.link.send(Join(key, artifact, Bitfield(chunks).to_wire(), chunks))
         plan = (key, 0, 1, 1, self.parent.identity.node, False, Bitfield.full(chunks).to_wire())
         below = [PlanMember(self.child.identity.node, *self.child.address)]
         self.link.send(Route(*plan, SLICE_BYTES_MIN, below, [1]))
@@ -94,7 +94,7 @@ class Chain:
         """Send all but the last byte, and wait until the child has that."""
         data = bytearray(self.payload)
         data[len(data) // 2] ^= is_wrong
-        header = ChunkHeader(TYPE_CHUNK, self.key, 0, 0, len(data), Role.STREAMED, 0, 0, self.form)
+        header = ChunkHeader(TYPE_CHUNK, self.key, 0, 0, len(data), Role.STREAMED, 0, self.form)
         self.passing = PassingChunk(header)
         self.passing.append(data[:-1])
         self.passing.append(data[-1:])

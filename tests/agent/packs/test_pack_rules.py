@@ -396,12 +396,12 @@ async def test_the_last_chunk_of_a_file_is_always_tried(node):
 
 
 def passes(node, link, form):
-    chunk = PassingChunk(ChunkHeader(TYPE_CHUNK, node.swarm, 0, 0, 9, Role.STREAMED, 0, 0, form))
+    chunk = PassingChunk(ChunkHeader(TYPE_CHUNK, node.swarm, 0, 0, 9, Role.STREAMED, 0, form))
     return node.sending.pass_on(link, SendChunk(link.peer, node.swarm, 0, Role.STREAMED), chunk)
 
 
 async def test_only_the_very_run_that_has_come_is_sent_from_memory(node):
-    came = ChunkHeader(TYPE_CHUNK, node.swarm, 2, 0, 9, Role.STREAMED, 0, 9)._replace(further=1)
+    came = ChunkHeader(TYPE_CHUNK, node.swarm, 2, 0, 9, Role.STREAMED, 9)._replace(further=1)
 
     def is_sent(link, swarm=node.swarm, index=2, count=2, slices=1):
         link.data = SimpleNamespace(send_at_once=lambda header, data: True)

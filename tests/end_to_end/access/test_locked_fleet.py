@@ -35,9 +35,9 @@ def failed_checks(host: Host) -> str:
 
 
 @pytest.mark.slow
-def test_a_lock_lists_tokens_of_earlier_versions_and_their_refusal_says_why(virtual: World) -> None:
+def test_a_lock_lists_tokens_without_a_pin_and_their_refusal_says_why(virtual: World) -> None:
     tracker = with_key(virtual, "tracker")
-    tracker.as_released()
+    tracker.with_only_an_id()
     vault = Vault(tracker.data)
     vault.own_admin_token()
     vault.revoke(vault.make("publish")[0].id)

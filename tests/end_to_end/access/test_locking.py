@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from strew.agent.trust import locking
+from strew.agent.trust.locking import Locking
 from strew.agent.trust.protection import Protection
+from strew.api.formats.values import StateReport, StateRequest
 from strew.api.server import gate
 from strew.protocol.records import Lock
 from strew.security.fleet_state import STATE_FILE
 from strew.security.key_files import publisher_key
-from strew.security.trust.keys import SigningKey
 from tests.end_to_end.access.locking import get
 from tests.support.processes import until
 from tests.support.virtual_hosts import CONTENT, FIRST, KEY, Host, started, with_key
@@ -62,39 +62,21 @@ def test_a_capture_of_a_new_fleet_has_no_content_names_or_tokens(
 
 
 @pytest.mark.slow
+@pytest.mark.guard("A new fleet encrypts")
 @pytest.mark.parametrize("first", ["serve", "node"])
-def test_an_upgraded_fleet_encrypts_after_one_command_during_a_push(
+def test_a_fleet_whose_data_folders_have_no_state_encrypts_from_its_start(
     virtual: World, captured: bytearray, first: str
 ) -> None:
     hosts = with_key(virtual, "first"), with_key(virtual, "a"), with_key(virtual, "b")
     for host in hosts:
-        host.as_released()
-        host.join("--rate-down=250kB") if host is not hosts[0] else host.start(first)
+        host.with_only_an_id()
+        host.join() if host is not hosts[0] else host.start(first)
     time.sleep(5)
-    origin, laptop = hosts[0], with_key(virtual, "laptop")
-    assert len(laptop.result("status")["nodes_in_clear"]) == 3
-    with ThreadPoolExecutor() as pool:
-        pushed = pool.submit(laptop.push, 1, size=2_000_000)
-        time.sleep(3)
-        assert not pushed.done() and origin.result("encrypt")["state"] == "encrypted"
-        assert pushed.result().code == 0
-    assert CONTENT in captured and [host.state for host in hosts] == ["encrypted"] * 3
-    captured.clear()
-    assert laptop.push(2).code == 0 and CONTENT not in captured
-    assert laptop.result("status")["nodes_in_clear"] == []
-
-
-@pytest.mark.slow
-@pytest.mark.guard("A new fleet encrypts")
-def test_nodes_that_trust_only_a_key_which_none_of_them_has_encrypt_too(virtual: World) -> None:
-    trusted = SigningKey(bytes(32)).public.text
-    hosts = [with_key(virtual, name, STREW_TRUST=trusted) for name in ("first", "a", "b")]
-    for host in hosts:
-        host.as_released()
-        host.join() if host is not hosts[0] else host.start("node")
-    time.sleep(5)
-    hosts[0].result("encrypt")
-    until(lambda: all(host.state == "encrypted" for host in hosts), "all to encrypt", 10)
+    laptop = with_key(virtual, "laptop")
+    assert laptop.push(1).code == 0
+    until(lambda: hosts[1].has(1) and hosts[2].has(1), "the version")
+    assert CONTENT not in captured and [host.state for host in hosts] == ["encrypted"] * 3
+    assert laptop.result("status")["fleet_state"] == "encrypted"
 
 
 def test_serve_says_what_is_open(virtual: World) -> None:
@@ -256,7 +238,7 @@ def test_a_node_that_takes_no_signatures_gets_no_token(
     laptop = Host(virtual, "laptop", STREW_TOKEN=tracker.token("admin"))
     monkeypatch.setattr(gate, "REPLAY_NONCE", "Other")
     refused = laptop.run("token", "ls", f"--at={one.machine.host}:7300")
-    assert refused.code == 6 and "takes no signed requests" in refused.out
+    assert refused.code == 1 and "takes no signed requests" in refused.out
 
 
 @pytest.mark.slow
@@ -280,9 +262,14 @@ def test_the_fleet_key_neither_locks_nor_prevents_a_lock(
     tracker, one, member = started(virtual, "serve")
     key = publisher_key((member if whose == "member" else tracker).data).public
     with monkeypatch.context() as patch:
-        patch.setattr(locking, "Encryption", lambda: Lock(key.raw.hex()))
+
+        async def publish_lock(self: Locking, _: StateRequest) -> StateReport:
+            await self.publish(Lock(key.raw.hex()))
+            return self.report()
+
+        patch.setattr(Locking, "change", publish_lock)
         patch.setattr(Protection, "is_false_lock", lambda p, r: _is_false_elsewhere(p, r, member))
-        member.result("encrypt", f"--at={member.machine.host}:7300")
+        member.result("lock", "--dry-run", f"--at={member.machine.host}:7300")
         time.sleep(5)
     assert tracker.state == one.state == "encrypted"
     member.stop()

@@ -57,7 +57,6 @@ TABLE = (
     Row("token ls", ADMIN),
     Row("access", ADMIN),
     Row("token revoke", ADMIN, "{spare}"),
-    Row("encrypt", ADMIN),
     Row("lock", ADMIN, "--dry-run"),
     Row("evict", ADMIN, "spare --user"),
 )

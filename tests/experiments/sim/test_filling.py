@@ -56,14 +56,6 @@ def test_a_slow_source_is_no_fault_of_any_machine(source_ratio: float) -> None:
     assert fleet.origin.node.participations[KEY].swarm.snapshot()["plan_version"] == 1
 
 
-def test_chunks_are_pushed_again_if_most_machines_waited_for_the_name() -> None:
-    machines = [Machine(old_release=number > 0) for number in range(SMALL.nodes)]
-    fleet = UploadFleet(SMALL, machines)
-    fleet.spread()
-    assert fleet.times_s[0] < 1.1 * LINE_S
-    assert max(fleet.times_s) < 2.25 * LINE_S
-
-
 @pytest.mark.parametrize("starts_s", [0.15 * LINE_S, 1.5 * LINE_S])
 def test_a_late_reader_gets_its_first_chunk_at_once_and_never_waits_long(starts_s: float) -> None:
     fleet = MirrorFleet(SMALL, [Machine(starts_s=starts_s), *[Machine()] * (SMALL.nodes - 1)])

@@ -43,19 +43,19 @@ def encrypted(stream, piece_bytes=1 << 20):
 
 
 def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_library):
-    monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 70)
+    monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 62)
     frames = [slice_of(n, b"abc") for n in range(3)]
     secret, expected = b"dialler" + b"d" * 32 + b"l" * 32, b""
     for of_one_key in (frames[:2], frames[2:]):
         derived = HKDF(hashes.SHA256(), 48, None, b"strew slices").derive(secret)
         secret, key = derived[:32], AESGCM(derived[32:])
-        records = [part for frame in of_one_key for part in (frame[:32], frame[32:])]
+        records = [part for frame in of_one_key for part in (frame[:28], frame[28:])]
         for number, record in enumerate(records):
             expected += key.encrypt(number.to_bytes(12), record, None)
     assert encrypted(b"".join(frames)) == expected
 
     def at_once(encryptor: SliceEncryptor, frame: memoryview, out: memoryview) -> int:
-        return encryptor.encrypt_frame(bytes(frame[:32]), frame[32:], out)
+        return encryptor.encrypt_frame(bytes(frame[:28]), frame[28:], out)
 
     for ways in itertools.product((SliceEncryptor.encrypt, at_once), repeat=len(frames)):
         encryptor, out, found = SliceEncryptor(SECRET), memoryview(bytearray(99)), b""
@@ -74,7 +74,7 @@ async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch
     monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 500)
     rng = random.Random(seed)
     chunks = [rng.randbytes(rng.choice((1, 15, 16, 48, 700))) for _ in range(12)]
-    broken = pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, 99, 0, 2, 0, 0, 0))
+    broken = pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, 99, 0, 2, 0, 0))
     stream = slice_of(99, b"x", total=2) + broken
     stream += b"".join(slice_of(n, chunk) for n, chunk in enumerate(chunks))
     reader = Reader(decryptor=SliceDecryptor(SECRET))
@@ -104,7 +104,7 @@ async def test_a_repeated_frame_ends_the_connection():
 
 async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
     data = random.Random(1).randbytes(400_000)
-    head = ChunkHeader(TYPE_CHUNK, 7, 1, 0, len(data), 0, 0, len(data), 0, 3)
+    head = ChunkHeader(TYPE_CHUNK, 7, 1, 0, len(data), 0, len(data), 0, 3)
     reader = Reader(rate=100_000, decryptor=SliceDecryptor(SECRET))
     reader.comes(encrypted(pack_chunk_header(head) + data))
     while reader.waiting:

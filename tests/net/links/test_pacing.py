@@ -44,7 +44,7 @@ class Link:
     def set_background(self, swarms: Container[int]) -> None:
         self.background = swarms
 
-    def interleave(self, *, is_distant: bool) -> None:
+    def set_distant(self) -> None:
         pass
 
     def set_rates(self, rates: ConnectionRates) -> None:

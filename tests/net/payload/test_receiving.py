@@ -106,12 +106,12 @@ class Reader:
 
 def slice_of(chunk: int, data: bytes, offset: int = 0, total: int | None = None) -> bytes:
     total = len(data) if total is None else total
-    head = ChunkHeader(TYPE_CHUNK, 7, chunk, offset, total, 0, 0, len(data))
+    head = ChunkHeader(TYPE_CHUNK, 7, chunk, offset, total, 0, len(data))
     return pack_chunk_header(head) + data
 
 
 def break_of(chunk: int, total: int) -> bytes:
-    return pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, chunk, 0, total, 0, 0, 0))
+    return pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, chunk, 0, total, 0, 0))
 
 
 @given(st.lists(st.integers(1, 3000), min_size=1, max_size=8), st.integers(1, 4000))
@@ -276,7 +276,7 @@ async def test_bytes_that_were_read_with_the_handshake_come_first() -> None:
 async def test_a_limit_that_makes_a_run_slow_divides_its_slice(further: int, parts: int) -> None:
     """The limit fell after the run was sent. A single chunk counts only as a whole anyway."""
     reader, data = Reader(), bytes(range(256)) * 1200
-    head = ChunkHeader(TYPE_CHUNK, 7, 0, 0, len(data), 0, 0, len(data))._replace(further=further)
+    head = ChunkHeader(TYPE_CHUNK, 7, 0, 0, len(data), 0, len(data))._replace(further=further)
     reader.comes(pack_chunk_header(head) + data[:1000])
     reader.bucket.set_rate(60_000 / SLOW_RUN_S)
     reader.comes(data[1000:] + slice_of(9, b"next"))

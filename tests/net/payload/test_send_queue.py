@@ -99,21 +99,17 @@ def test_only_chunks_that_take_long_are_cut() -> None:
     assert slicing.slice_bytes(head(1, 0, MIB)._replace(further=3)) == SLICE_BYTES_MIN
 
 
-@pytest.mark.parametrize("interleaves", [True, False])
-async def test_a_foreground_chunk_does_not_wait_for_the_rate_of_a_background_one(
-    interleaves: bool,
-) -> None:
+async def test_a_foreground_chunk_does_not_wait_for_the_rate_of_a_background_one() -> None:
     low, high = await two_linked()
     large, small = random.Random(1).randbytes(MIB), random.Random(2).randbytes(100_000)
-    if interleaves:
-        low.link.interleave(is_distant=True)
+    low.link.set_distant()
     low.link.set_background({1})
     low.link.set_rates(ConnectionRates(background=1.0))
     low.link.send_chunk(head(1, 1, len(large)), lambda: StoredChunk(large))
     await until(lambda: high.owner.begun)
     low.link.send_chunk(head(2, 2, len(small)), lambda: StoredChunk(small))
     await until(lambda: 2 in high.owner.chunks)
-    assert (1 in high.owner.chunks) != interleaves
+    assert 1 not in high.owner.chunks
     low.link.set_rates(ConnectionRates())
     await until(lambda: len(low.owner.sent) == len(high.owner.chunks) == 2)
     assert high.owner.chunks == {1: large, 2: small}
@@ -123,7 +119,7 @@ async def test_a_foreground_chunk_does_not_wait_for_the_rate_of_a_background_one
 
 async def test_many_swarms_stay_within_what_the_receiver_allows() -> None:
     low, high = await two_linked()
-    low.link.interleave(is_distant=True)
+    low.link.set_distant()
     low.link.set_rates(ConnectionRates(1.0))
     chunks = {n: random.Random(n).randbytes(200_000) for n in range(3 * INTERLEAVED_MAX)}
     high.owner.unwanted = {3}
@@ -146,7 +142,7 @@ async def test_a_cancelled_chunk_that_has_not_arrived_holds_up_no_other() -> Non
     ):
         sender = ChunkSender(loop, sock, buckets, lambda *sent: None, lambda reason: None)
         for index in range(2):
-            header = ChunkHeader(TYPE_CHUNK, 1, index, 0, 9, Role.STREAMED, 0, 0)
+            header = ChunkHeader(TYPE_CHUNK, 1, index, 0, 9, Role.STREAMED, 0)
             chunk = PassingChunk(header)
             if index:
                 chunk.append(bytes(9))
@@ -159,5 +155,5 @@ async def test_a_cancelled_chunk_that_has_not_arrived_holds_up_no_other() -> Non
 
 @pytest.mark.parametrize("role", [Role.SERVED, Role.STREAMED])
 def test_a_distant_link_leaves_the_slices_of_a_stream_as_they_are(role) -> None:
-    header = ChunkHeader(TYPE_CHUNK, 1, 0, 0, 100_000, role, 0, 0)
+    header = ChunkHeader(TYPE_CHUNK, 1, 0, 0, 100_000, role, 0)
     assert (Slicing(is_distant=True).slice_bytes(header) is None) == (role == Role.STREAMED)

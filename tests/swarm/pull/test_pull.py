@@ -12,7 +12,7 @@ from strew.swarm.pull.pull import (
 )
 from strew.swarm.pull.serving import NO_OFFER_S, STREAK_MAX
 from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TICK_MAX_S, TICK_S, TIMED_MIN
-from tests.swarm.board import ALL, Board
+from tests.swarm.board import ALL, Board, pulling
 
 
 def requests_in(lines: list[str]) -> list[tuple[str, int]]:
@@ -96,7 +96,7 @@ def test_a_request_with_an_index_out_of_range_is_refused(index: int) -> None:
 
 
 def test_a_chunk_requested_twice_is_sent_once() -> None:
-    board = Board(have=ALL)
+    board = pulling(have=ALL)
     board.joins("a")
     board.requests("a", 1)
     assert board.requests("a", 1) == []
@@ -130,7 +130,7 @@ def test_credit_limits_open_requests() -> None:
 
 
 def test_a_withdrawn_offer_is_not_answered() -> None:
-    board = Board(credit=1)
+    board = pulling(credit=1)
     board.joins("a", {1, 2})
     board.joins("b", {3})
     assert board.offers("b") == ["b: Request 3"]
@@ -139,7 +139,7 @@ def test_a_withdrawn_offer_is_not_answered() -> None:
 
 
 def test_no_chunk_is_requested_twice() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {4})
     board.joins("b", {4})
     assert board.offers("a") == ["a: Request 4"]
@@ -189,7 +189,7 @@ def test_answer_times_count_from_the_end_of_the_last_chunk() -> None:
 
 def test_the_quickest_neighbour_is_asked_first() -> None:
     """Not the one that sends most quickly once it starts."""
-    board = Board(credit=1)
+    board = pulling(credit=1)
     board.joins("quick", {1, 2})
     board.joins("prompt", {3, 4})
     board.joins("busy", {5})
@@ -211,7 +211,7 @@ AHEAD = ("ahead1", "ahead2", "ahead3", "ahead4", "ahead5")
 
 def beside_quick_ones(*, credit: int = 3) -> Board:
     """Node m has 10 chunks of 200, three others as many, and five are far ahead of it."""
-    board = Board(200, have=range(10), credit=credit)
+    board = pulling(200, have=range(10), credit=credit)
     for number, name in enumerate(("like1", "like2", "like3")):
         board.joins(name, range(10 + 10 * number, 20 + 10 * number))
     for name in AHEAD:
@@ -241,7 +241,7 @@ def test_no_run_is_renewed_while_too_many_far_ahead_send(pushes: bool) -> None:
     board = beside_quick_ones()
     runs = [requests_in(board.offers(name))[0] for name in AHEAD[:FAR_AHEAD_MAX]]
     if pushes:
-        board.begins(AHEAD[-1], 99, Role.COPIED)
+        board.begins(AHEAD[-1], 99, Role.PROBE)
     assert bool(requests_in(board.begins(*runs[0]))) is not pushes
 
 
@@ -259,9 +259,9 @@ def test_a_long_chunk_is_renewed_shortly_before_its_end() -> None:
 
 @pytest.mark.parametrize(("chunk_s", "tick_s"), [(0.0, TICK_S), (0.5, 0.25), (3.0, TICK_MAX_S)])
 def test_a_swarm_sleeps_longer_where_chunks_take_longer(chunk_s: float, tick_s: float) -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", ALL)
-    board.begins("a", 0, Role.COPIED)
+    board.begins("a", 0, Role.PROBE)
     board.wait(chunk_s)
     board.stores("a", 0)
     board.wait(board.swarm.deadline() - board.now)
@@ -271,15 +271,15 @@ def test_a_swarm_sleeps_longer_where_chunks_take_longer(chunk_s: float, tick_s: 
 def test_pushed_chunks_are_not_renewed() -> None:
     board = Board()
     board.joins("a", ALL)
-    assert requests_in(board.begins("a", 1, Role.COPIED)) == []
+    assert requests_in(board.begins("a", 1, Role.PROBE)) == []
 
 
 def test_a_chunk_arriving_by_push_is_cancelled_elsewhere() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
     board.joins("b")
     board.offers("a")
-    assert board.begins("b", 1, Role.COPIED) == ["a: Cancel 1"]
+    assert board.begins("b", 1, Role.PROBE) == ["a: Cancel 1"]
 
 
 # --- locality -------------------------------------------------------------------------------------
@@ -294,7 +294,7 @@ def test_another_zone_is_asked_only_for_what_this_one_lacks() -> None:
 
 
 def test_this_zone_is_asked_first_and_the_origin_last() -> None:
-    board = Board(100, zone="here", credit=1)
+    board = pulling(100, zone="here", credit=1)
     board.joins("f", ALL, zone="there")
     board.joins("o", origin=True, zone="here")
     board.joins("n", set(range(90)), zone="here")
@@ -332,9 +332,9 @@ def stalled_board() -> tuple[Board, int]:
 
 def late_chunk_board() -> Board:
     """a began to push chunk 1, which is late by now."""
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
-    board.begins("a", 1, Role.COPIED)
+    board.begins("a", 1, Role.PROBE)
     board.wait(STALL_DEFAULT_S + 2 * TICK_S)
     return board
 
@@ -352,7 +352,7 @@ def test_a_late_chunk_is_not_requested_from_the_neighbour_that_is_sending_it() -
     board = Board()
     for name, index in (("a", 1), ("b", 2)):  # both are late, so no stall is counted
         board.joins(name, {index})
-        board.begins(name, index, Role.COPIED)
+        board.begins(name, index, Role.PROBE)
     board.wait(2 * STALL_DEFAULT_S + 2 * TICK_S)
     assert board.offers("a") == []
 
@@ -465,7 +465,7 @@ def test_the_first_chunk_over_a_slow_link_is_not_stalled() -> None:
 
 
 def test_an_unanswered_request_is_repeated_elsewhere() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
     board.offers("a")
     board.joins("b", {1})
@@ -488,7 +488,7 @@ def test_a_neighbour_that_offers_and_never_sends_is_asked_only_as_a_last_resort(
 
 
 def test_a_lost_neighbours_chunks_are_requested_elsewhere() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1, 2})
     board.joins("b", {1, 2})
     [(_, first)] = requests_in(board.offers("a"))
@@ -509,7 +509,7 @@ def test_a_lost_receiver_frees_its_slot() -> None:
 
 
 def test_an_aborted_chunk_is_requested_again() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
     board.offers("a")
     board.begins("a", 1)
@@ -521,7 +521,7 @@ def test_an_aborted_chunk_is_requested_again() -> None:
 
 
 def test_a_sender_is_banned_at_its_second_bad_chunk() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1, 2, 3})
     board.joins("b", {1, 2, 3})
     [(_, first)] = requests_in(board.offers("a"))
@@ -538,7 +538,7 @@ def test_a_sender_is_banned_at_its_second_bad_chunk() -> None:
 
 
 def test_a_bad_chunk_is_not_requested_from_its_sender_again() -> None:
-    board = Board()
+    board = pulling()
     board.joins("a", {1})
     board.offers("a")
     board.begins("a", 1)
@@ -588,7 +588,7 @@ def test_the_endgame_keeps_the_copy_that_comes_first() -> None:
 
 
 def test_no_chunk_is_requested_twice_before_the_endgame() -> None:
-    board = Board(100)
+    board = pulling(100)
     board.joins("a", ALL)
     board.joins("b", ALL)
     board.offers("a")

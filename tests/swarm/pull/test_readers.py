@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from strew.protocol.messages import ChunksWanted, Role
-from tests.swarm.board import ALL, KEY, Board, containing
+from tests.swarm.board import ALL, KEY, Board, containing, pulling
 
 
 def reading(*positions: int, me: str = "m") -> Board:
-    board = Board(1000, me=me)
+    board = pulling(1000, me=me)
     board.play(ChunksWanted(KEY, positions))
     return board
 
@@ -55,7 +55,7 @@ def test_machines_that_read_the_same_take_different_chunks_from_a_seed() -> None
 def test_a_late_reader_requests_what_was_pushed_before_it_came_without_an_offer() -> None:
     board = reading(0)
     board.joins("a", range(5))
-    board.brings("a", 5, Role.COPIED)
+    board.brings("a", 5, Role.PROBE)
     assert containing(board.wait(0.06), "Request") == ["a: Request 0"]
 
 
@@ -63,6 +63,6 @@ def test_a_chunk_that_push_is_about_to_bring_is_requested_only_when_overdue() ->
     board = reading(0)
     board.joins("a")
     board.has("a", 0)
-    board.brings("a", 1, Role.COPIED)
+    board.brings("a", 1, Role.PROBE)
     assert not containing(board.wait(1.0), "Request")
     assert containing(board.wait(1.0), "Request") == ["a: Request 0"]

@@ -34,12 +34,12 @@ def test_an_absent_child_is_dialled_reported_given_up_and_reported_when_it_comes
     assert "meet a" in board.routes("p", 0, "a")
     assert {"p: Report GONE a", "q: Report GONE a"} == set(board.wait(3 * ABSENT_MAX_S))
     assert not board.swarm.awaited
-    assert "p: Report BACK a" in board.joins("a", streams=True)
+    assert "p: Report BACK a" in board.joins("a")
 
 
-def test_a_released_child_is_sent_no_message_of_streams() -> None:
+def test_an_unfit_child_is_sent_no_message_of_streams() -> None:
     board = fed()
-    lines = board.routes("p", 0, "a") + board.joins("a") + board.routes("p", version=2)
+    lines = board.routes("p", 0, "a") + board.joins("a", fit=False)
     assert "p: Report GONE a" in lines and not containing(lines, "a: ")
 
 
@@ -105,14 +105,13 @@ def test_a_child_has_the_longest_time_to_subscribe_while_nothing_has_flowed() ->
     assert "p: Report GONE a" in board.wait(2.0)
 
 
-@pytest.mark.parametrize("streams", [True, False])
-def test_a_relay_leaves_a_single_requester_to_others_unless_it_lacks_streams(streams) -> None:
+def test_a_relay_leaves_a_single_requester_to_others() -> None:
     board = fed(below="ab")
-    board.joins("x", streams=streams)
+    board.joins("x")
     for index in (0, 2):
         board.wait(0.1)
         board.streams("p", index)
         board.takes("a"), board.takes("b")
     board.requests("x", 0)
     board.sent("x", 0)
-    assert ("x << 2 served" in board.requests("x", 2)) != streams
+    assert "x << 2 served" not in board.requests("x", 2)

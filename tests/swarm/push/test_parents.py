@@ -38,7 +38,7 @@ def test_a_new_parent_is_asked_for_what_is_neither_here_nor_arriving() -> None:
 
 def test_chunks_are_requested_only_when_their_stream_stands_still() -> None:
     board = fed()
-    board.wait(5 * SILENT_S)
+    board.wait(BEGINS_S + 5 * SILENT_S)
     board.joins("a", {2})
     assert not board.offers("a") + board.wait(SILENT_S / 2)
     assert "a: Request 2" in board.wait(SILENT_S)
@@ -68,7 +68,7 @@ def test_a_dead_stream_is_not_awaited_if_only_an_unreliable_neighbour_has_its_ch
     board.offers("a")
     board.wait(60.0)
     assert board.neighbour("a").unreliable
-    board.joins("p", streams=True)
+    board.joins("p")
     board.routes("p")
     board.leaves("p")
     board.has("a", 4)
@@ -93,33 +93,30 @@ def test_a_parent_hears_at_once_of_its_chunks_that_came_from_elsewhere() -> None
 def test_what_a_child_that_is_ahead_needs_is_asked_for_first() -> None:
     board = fed()
     board.routes("p", 0, "a")
-    board.joins("a", range(96), streams=True)
+    board.joins("a", range(96))
     board.subscribes("a")
     assert board.last("p", Subscribe).first == board.bits({96, 98}).to_wire()
 
 
-@pytest.mark.parametrize(
-    ("have", "streams", "waits"),
-    [({0}, True, True), ({0}, False, False), (range(20), True, False), (ALL, True, False)],
-)
-def test_a_node_waits_for_a_plan_only_while_a_push_begins(have, streams: bool, waits: bool) -> None:
+@pytest.mark.parametrize(("have", "waits"), [({0}, True), (range(20), False), (ALL, False)])
+def test_a_node_waits_for_a_plan_only_while_a_push_begins(have, waits: bool) -> None:
     board = Board()
-    board.joins("b", streams=True)
-    board.joins("a", have, streams=streams)
+    board.joins("b")
+    board.joins("a", have)
     assert bool(containing(board.offers("a"), "Request")) != waits
 
 
 def test_a_node_does_not_wait_for_a_plan_forever() -> None:
     board = Board()
-    board.joins("a", {0}, streams=True)
+    board.joins("a", {0})
     assert not board.offers("a") + board.wait(BEGINS_S - 1)
     assert "a: Request 0" in board.wait(2)
 
 
 def test_both_streams_are_expected_from_the_first_route_on() -> None:
     board = Board()
-    board.joins("p", streams=True)
-    board.joins("a", range(1, 100, 2), streams=True)
+    board.joins("p")
+    board.joins("a", range(1, 100, 2))
     board.routes("p", 0)
     assert not board.offers("a") + board.wait(SILENT_S / 2)
     assert containing(board.wait(SILENT_S), "a: Request"), "the other route has not come"
@@ -136,11 +133,11 @@ def test_a_wrong_chunk_is_requested_elsewhere_and_not_subscribed_at_the_same_par
 def test_a_source_that_is_replaced_stops_its_stream() -> None:
     board, source = Board(origin=True, fills=True), Board(have=ALL, me="a")
     for name in "ab":
-        board.joins(name, ALL, streams=True)
+        board.joins(name, ALL)
     board.play(SourceFound(PeerId("a")))
     board.wait(2 * SILENT_S)
     assert "b: Subscribe" in board.play(SourceFound(PeerId("b")))
-    source.joins("m", fit=False, streams=True)
+    source.joins("m", fit=False)
     assert source.receives("m", board.last("a", Subscribe))
     source.receives("m", board.last("a", Unsubscribe))
     assert not containing(source.takes("m"), "streamed")
@@ -151,7 +148,7 @@ def test_a_node_that_is_left_out_of_flowing_streams_asks_once_without_a_have(
     streamed: int, dismissing: str
 ) -> None:
     board = fed()
-    board.joins("a", streams=True)
+    board.joins("a")
     board.offers("a")
     for index in range(streamed):
         board.streams("pq"[index % 2], index)

@@ -19,6 +19,7 @@ from strew.swarm.state.timing import BURST_GAPS, TICK_S, UNTIMED_S
 from tests.swarm.board import (
     ALL,
     KEY,
+    PLANNED_S,
     Board,
     planned,
     planning,
@@ -44,16 +45,16 @@ def test_an_origin_sends_each_chunk_into_one_tree() -> None:
 def test_machines_that_join_together_share_a_version() -> None:
     board = planning("ab")
     for name in CROWD[2:]:
-        board.joins(name, streams=True)
+        board.joins(name)
     assert planned(board) == set(CROWD) and board.swarm.snapshot()["plan_version"] <= 3
 
 
-@pytest.mark.parametrize("terms", [{"streams": False}, {"fit": False}, {"have": ALL}])
-def test_released_unfit_and_complete_machines_lose_their_place(terms: dict) -> None:
+@pytest.mark.parametrize("terms", [{"fit": False}, {"have": ALL}])
+def test_unfit_and_complete_machines_lose_their_place(terms: dict) -> None:
     board = planning("ab")
     board.names("x")
     assert "x" in planned(board)
-    board.joins("x", **{"streams": True, **terms})
+    board.joins("x", **terms)
     board.names("x")
     assert planned(board) == set("ab")
 
@@ -72,12 +73,7 @@ def test_an_origin_serves_requests_only_while_its_streams_stand_still() -> None:
 def test_an_origin_waits_longer_for_streams_that_have_not_begun() -> None:
     board = planning("ab")
     assert "x: Offer" not in board.joins("x") + board.wait(UNTIMED_S - 1.0)
-    assert "x: Offer" in board.wait(1.0)
-
-
-def test_an_origin_serves_a_fleet_of_mostly_released_nodes() -> None:
-    board = planning("a")
-    assert "x: Offer" in board.joins("x") + board.joins("y")
+    assert "x: Offer" in board.wait(1.0 + PLANNED_S)
 
 
 @pytest.mark.parametrize("finding", [Finding.GONE, Finding.SLOW, Finding.WRONG])
@@ -125,7 +121,7 @@ def test_a_machine_that_comes_after_the_end_gets_a_new_plan() -> None:
 
 def test_a_member_that_has_become_a_publisher_does_not_replace_a_first_machine() -> None:
     board = planning("abc")
-    board.joins("c", origin=True, streams=True)
+    board.joins("c", origin=True)
     board.leaves("a")
     assert planned(board) == {"b"}
 
@@ -156,7 +152,7 @@ def test_a_slow_machine_keeps_its_place_until_it_would_get_a_child() -> None:
     board = planning("abc")
     reports(board, "a", Finding.SLOW, "c")
     assert planned(board) == set("abc")
-    board.joins("d", streams=True)
+    board.joins("d")
     assert planned(board) == set("abd")
 
 
@@ -166,7 +162,7 @@ def test_a_slow_sender_comes_back_only_while_no_machine_follows_it() -> None:
     assert "a" not in planned(board)
     reports(board, "a", Finding.BACK, "a")
     assert "a" in planned(board)
-    board.joins("x", streams=True)
+    board.joins("x")
     assert planned(board) >= set("ax")  # the new machine stands before it
     reports(board, "b", Finding.SLOW, "d")
     planned(board)

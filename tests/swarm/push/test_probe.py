@@ -25,7 +25,7 @@ def probing() -> tuple[Board, str, int]:
     board.subscribes("a")
     board.subscribes("b")
     for _ in range(500):
-        for line in containing(board.wait(0.01) + board.takes("a") + board.takes("b"), "owned"):
+        for line in containing(board.wait(0.01) + board.takes("a") + board.takes("b"), "probe"):
             return board, line.split()[0], int(line.split()[2])
     raise AssertionError("no probe")
 
@@ -41,11 +41,11 @@ def test_the_first_machines_are_left_out_if_a_probe_is_faster(seconds: float, le
 
 def test_a_probe_is_answered_and_handed_up() -> None:
     board = fed()
-    board.joins("origin", origin=True, streams=True)
-    assert {"origin: Passed 98", "p << 98 served"} <= set(board.brings("origin", 98, Role.OWNED))
+    board.joins("origin", origin=True)
+    assert {"origin: Passed 98", "p << 98 served"} <= set(board.brings("origin", 98, Role.PROBE))
 
 
 def test_a_discarded_probe_is_not_answered_as_it_would_seem_fast() -> None:
     board = fed(have={98})
-    board.joins("origin", origin=True, streams=True)
-    assert board.begins("origin", 98, Role.OWNED) == ["discard origin 98"]
+    board.joins("origin", origin=True)
+    assert board.begins("origin", 98, Role.PROBE) == ["discard origin 98"]

@@ -1,4 +1,4 @@
-"""Which plan a node follows, the way of reports, and the push of released origins."""
+"""Which plan a node follows, and the way of reports."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from strew.protocol.messages import (
     Retiring,
-    Role,
 )
 from strew.protocol.streams import (
     Finding,
@@ -18,7 +17,6 @@ from strew.swarm.push.push import REPEAT_S
 from tests.swarm.board import (
     KEY,
     PLAN,
-    Board,
     fed,
 )
 
@@ -31,7 +29,7 @@ def test_a_new_plan_ends_the_old_one_whose_late_routes_are_refused() -> None:
 
 def test_a_late_route_of_a_dead_plan_does_not_end_the_living_one_for_good() -> None:
     board = fed()
-    board.joins("late", streams=True)
+    board.joins("late")
     board.routes("late", plan=PLAN - 1, origin="dead")
     board.has("p", *range(20))  # the push is past its beginning
     board.wait(2 * SILENT_S)
@@ -51,14 +49,6 @@ def test_a_node_that_stops_gives_up_its_place() -> None:
 def test_a_report_goes_up_its_tree_once_or_directly_to_the_origin() -> None:
     board, report = fed(below="a"), Report(KEY, 1, PLAN, "a", Finding.GONE, ("x",))
     assert board.receives("a", report) + board.receives("q", report) == ["q: Report GONE x"]
-    board.joins("origin", origin=True, streams=True)
+    board.joins("origin", origin=True)
     board.wait(REPEAT_S)
     assert board.receives("a", report) == ["origin: Report GONE x"]
-
-
-def test_each_chunk_of_a_released_origin_is_acknowledged_and_offered() -> None:
-    board = Board()
-    board.joins("o", origin=True)
-    board.joins("a")
-    assert {"o: Passed 1", "a: Offer"} <= set(board.brings("o", 1, Role.OWNED))
-    assert board.begins("o", 1, Role.OWNED) == ["discard o 1", "o: Passed 1"]

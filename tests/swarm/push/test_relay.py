@@ -30,7 +30,7 @@ def drained(board: Board, name: str) -> list[range]:
 
 def test_a_stream_has_what_is_asked_first_and_then_the_rest_in_growing_runs() -> None:
     board = Board(have=ALL)
-    board.joins("a", {3}, fit=False, streams=True)
+    board.joins("a", {3}, fit=False)
     board.subscribes("a", first={90})
     board.has("a", 50)
     runs = drained(board, "a")
@@ -64,7 +64,7 @@ def test_the_sends_to_a_child_end_when_it_leaves() -> None:
 def test_beside_children_only_a_few_uploads_may_subscribe(fit: bool, served: int) -> None:
     board = Board(have=ALL)
     for name in map(str, range(2 * FILLED_MAX)):
-        board.joins(name, fit=fit, streams=True)
+        board.joins(name, fit=fit)
         board.subscribes(name)
     assert len(board.queued) == served
 

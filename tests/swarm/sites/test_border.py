@@ -391,5 +391,5 @@ def test_an_origin_offers_to_other_sites_only_while_its_uplink_has_room():
 def test_a_far_neighbour_that_begins_to_request_is_told_what_it_has_missed():
     board = Board()
     joins(board, "a", ALL), site(board, "x")
-    assert not containing(board.brings("a", 7, Role.COPIED), "x: Have")
+    assert not containing(board.brings("a", 7, Role.PROBE), "x: Have")
     assert "x: Have 7" in board.requests("x", 7)

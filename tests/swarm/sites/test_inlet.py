@@ -78,7 +78,7 @@ def test_a_slow_sender_stays_if_it_is_the_origin_or_no_other_site_is_in_reach(pu
 @pytest.mark.parametrize("gateway", ["p", "q"])
 def test_a_chunk_from_the_gateway_goes_on_only_when_it_is_whole(gateway):
     board = fed()
-    board.joins("a", streams=True)
+    board.joins("a")
     board.receives(gateway, Gateway(KEY, 1, False, gateway))
     board.routes("p", 0, "a", plan=9, origin=gateway, is_gateway=True)
     board.subscribes("a")

@@ -26,9 +26,7 @@ CLAIMED_S = 0.4
 
 def joins(board, name, have=(), *, far=False, zone="", origin=False):
     address = {"host": "10.0.0.2", "port": 7301, "is_far": far, "rtt_s": RTT_S * far}
-    return board.play(
-        NeighbourJoined(PeerId(name), board.bits(have), zone, origin, streams=True, **address)
-    )
+    return board.play(NeighbourJoined(PeerId(name), board.bits(have), zone, origin, **address))
 
 
 def site(board, name, have=(), *, zone="", is_origin=False):
@@ -167,7 +165,7 @@ def test_a_gateway_plans_for_those_that_enrol():
 
 def takes(board, name, indexes, seconds):
     for index in indexes:
-        board.begins(name, index, Role.COPIED)
+        board.begins(name, index, Role.PROBE)
         board.now += seconds
         board.stores(name, index)
 

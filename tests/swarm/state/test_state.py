@@ -129,7 +129,7 @@ def test_the_timeout_of_a_send_grows_with_its_usual_time() -> None:
 def test_before_sends_were_timed_the_timeout_is_long() -> None:
     state = new_state()
     for name in "abc":
-        state.send_chunk(meet(state, name), 1, 1.0, Role.COPIED)
+        state.send_chunk(meet(state, name), 1, 1.0, Role.PROBE)
     assert state.send_timeout_s(1000) == UNTIMED_S
 
 

@@ -86,7 +86,7 @@ def next_event(board: Board, rng: random.Random) -> Event:
     for requested in board.requested(peer)[:1]:
         events += 4 * [ChunkArriving(peer, KEY, requested, Role.SERVED)]
         events.append(MessageReceived(peer, Nack(KEY, requested)))
-    return rng.choice([*events, ChunkArriving(peer, KEY, index, Role.COPIED)])
+    return rng.choice([*events, ChunkArriving(peer, KEY, index, Role.PROBE)])
 
 
 def test_chunks_change_their_states_on_the_events_of_the_tables_and_on_no_others() -> None:

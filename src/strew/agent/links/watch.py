@@ -21,11 +21,6 @@ ONE_SITE = Fallback(
     "site-rate limits nothing, as all known machines count as one site",
     "give the sites zones that differ above the last level, such as dc/all and office/all",
 )
-EARLIER_PEER = Fallback(
-    "limits",
-    "a peer runs an earlier release, which obeys neither site-rate nor --background",
-    "upgrade the machines that 'strew status' names under 'versions'",
-)
 
 
 class LinkWatch:
@@ -63,10 +58,6 @@ class LinkWatch:
             fallbacks.end(ONE_SITE)
         elif any(map(self._may_cross, links)):
             fallbacks.begin(ONE_SITE)
-        if not (self._knows_other_site and (pacer.has_site_rate or pacer.has_background)):
-            fallbacks.end(EARLIER_PEER)
-        elif used := list(filter(_has_carried_chunks, links)):
-            fallbacks.set(EARLIER_PEER, holds=not all(map(pacer.is_paced, used)))
 
     def _may_cross(self, link: PeerLink) -> bool:
         """Whether chunks of a near link may have crossed what the user takes for a site's link. In
@@ -74,8 +65,4 @@ class LinkWatch:
         if self._tracker() not in (None, link.peer):
             return False
         is_same_place = self._zone and self._zone == canonical(link.zone) and link.rtt_s <= NEAR_S
-        return _has_carried_chunks(link) and not is_same_place
-
-
-def _has_carried_chunks(link: PeerLink) -> bool:
-    return bool(link.received_bytes or link.sent_bytes)
+        return bool(link.received_bytes or link.sent_bytes) and not is_same_place

@@ -316,7 +316,7 @@ class PackedSending:
         manifest, action = entry.manifest, entry.action
         total = manifest.wire_bytes(run) if record is None else record.length_bytes
         header = ChunkHeader(
-            TYPE_CHUNK, action.swarm, run.start, 0, total, action.role, 0, 0, form, len(run) - 1
+            TYPE_CHUNK, action.swarm, run.start, 0, total, action.role, 0, form, len(run) - 1
         )
         if record is not None:
             link.send_chunk(

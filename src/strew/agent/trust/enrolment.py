@@ -176,8 +176,7 @@ class Enrolled:
 
     @asynccontextmanager
     async def _client(self, address: Address) -> AsyncIterator[NodeClient]:
-        """A client that needs no new handshake where that is known to work. An earlier release
-        without TLS can only be asked that way."""
+        """A client that needs no new handshake where that is known to work."""
         holding = self._holding
         is_open = not self._is_locked() and (holding.certificate is None or holding.is_valid())
         if is_open and address in self._settings.join:

@@ -5,8 +5,8 @@ Each tracker asks each of its *fellows* for the authority, the tokens and the en
 request's cursor, so the next request confirms the last answer. Tokens and machines are merged by
 rules that need no order: what has ended at one tracker has ended at all.
 
-A tracker gives all that only to a machine that has enrolled with a token for trackers. Fleets of
-released versions copied the signing key by hand instead. So a machine also counts if it proves that
+A tracker gives all that only to a machine that has enrolled with a token for trackers. A second
+tracker may instead start with a copy of the signing key. So a machine also counts if it proves that
 key and has an address of this tracker's --join.
 
 Trackers on one database share through that, and ask each other nothing.
@@ -142,7 +142,7 @@ class Fellows:
                 except UnavailableError as error:
                     raise UnavailableError(
                         f"{address} may have the authority of the fleet: {error.message}",
-                        hint="start or upgrade that tracker; if it is gone, take it out of --join",
+                        hint="start that tracker; if it is gone, take it out of --join",
                     ) from None
             await custody.establish()
             _log.info("this tracker has made the authority of its fleet")
@@ -260,7 +260,6 @@ class Fellows:
             tuple(self._vault.records()) if cursor.revision != self._revision else (),
             tuple(holder for _, holder in some),
             is_whole,
-            grants_uses=True,
         )
 
     def _note_changes(self) -> None:
@@ -346,7 +345,7 @@ class Fellows:
             raise DeniedError(f"tracker {address} was evicted from this fleet")
         fellow = self._fellows.setdefault(copy.node, Fellow())
         fellow.heard_s = clocks.monotonic_s()
-        fellow.grants_at = address if copy.grants_uses else None
+        fellow.grants_at = address
         await self._merge_holders(copy)
         custody.adopt(authority)
         assert custody.issuer is not None

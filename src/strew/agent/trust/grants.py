@@ -54,7 +54,7 @@ class Fellow:
     has: int = -1
     """The revision of this tracker that the fellow has confirmed."""
     grants_at: Address | None = None
-    """Where to ask it for the use of a token; None if it runs a released version."""
+    """Where to ask it for the use of a token; None until it has answered."""
     failed_s: float = -math.inf
     """When such a request has last failed. It is asked again once it has been heard."""
 

@@ -136,7 +136,7 @@ class Revocations:
                 self._names.add(record)
                 self._driver.tell(Remembered(record, ()))
                 await asyncio.sleep(0)
-        return all(map(takes_access, records))  # a released version lists its names instead
+        return True
 
     # --- before an answer ------------------------------------------------------------------------
 
@@ -263,5 +263,5 @@ async def _ask_some(
 
 
 def _spent_of(token: Record) -> Spent:
-    """How far a token is spent. Released versions did not count the one use of a join token."""
+    """How far a token is spent. A saved join token may have a time of use and no count."""
     return Spent(token.revoked_s > 0, token.joined or int(token.used_s > 0))

@@ -85,7 +85,7 @@ class PacedLink(Protocol):
     def arrived_bytes(self) -> int: ...
     def send(self, message: Wire) -> None: ...
     def set_background(self, swarms: Container[int]) -> None: ...
-    def interleave(self, *, is_distant: bool) -> None: ...
+    def set_distant(self) -> None: ...
     def set_rates(self, rates: ConnectionRates) -> None: ...
     def hold_back(self, until_s: float) -> None: ...
 
@@ -143,7 +143,7 @@ class _Link:
         self.arrivals: deque[tuple[float, int]] = deque(maxlen=STEPS + 1)
         self.background_rate = FIRST_RATE
         self.is_greeted = False
-        """The peer knows these messages, and has said before whether it is far."""
+        """Whether the peer's first `Priority` has come, before which it says whether it is far."""
         self.sent_pace = self.received_pace = Pace(0)
         self.rates = ConnectionRates()
         self.is_held_back = False
@@ -215,15 +215,6 @@ class Pacer:
     def has_site_rate(self) -> bool:
         """Whether any machine of this site has set `site-rate`."""
         return self._site.limit is not None
-
-    @property
-    def has_background(self) -> bool:
-        """Whether any transfer of this node is to yield."""
-        return self._is_background or bool(self.background)
-
-    def is_paced(self, link: PacedLink) -> bool:
-        """Whether a peer keeps to the rates that it is told. Releases without sites do not."""
-        return link not in self._links or self._links[link].is_greeted
 
     # --- events ----------------------------------------------------------------------------------
 
@@ -299,8 +290,9 @@ class Pacer:
                 yielding.add_sample(queued_s)
             case Priority():
                 state.is_background = self._is_background or message.is_background
+                if state.is_distant and not state.is_greeted:
+                    link.set_distant()
                 state.is_greeted = True
-                link.interleave(is_distant=state.is_distant)
                 self.distance_changed(link)
             case Claims() if not link.is_far:
                 self._site.on_claims(message.claims, now)

@@ -135,7 +135,7 @@ class ControlConnection(asyncio.Protocol):
                     self._link.is_narrow = True
                 elif type(message) is Filler:
                     pass
-                elif message is not None and on_link(message) and not self._link.closed:
+                elif on_link(message) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:
             self._link.lose(error.message, PeerFault.BREACH)
@@ -387,10 +387,10 @@ class PeerLink:
         if self._data is not None and not self.closed:
             self._data.set_background(swarms)
 
-    def interleave(self, *, is_distant: bool) -> None:
-        """Send the slices of several chunks in turn, as the peer accepts that."""
+    def set_distant(self) -> None:
+        """Take the link for slow until its rate is measured."""
         if self._data is not None and not self.closed:
-            self._data.interleave(is_distant=is_distant)
+            self._data.set_distant()
 
     def set_rates(self, rates: ConnectionRates) -> None:
         """Limit the rate at which chunks are sent."""

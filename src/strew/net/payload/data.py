@@ -132,8 +132,8 @@ class DataConnection:
     def set_background(self, swarms: Container[int]) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_background(swarms))
 
-    def interleave(self, *, is_distant: bool) -> None:
-        self.data_loop.run(self._do, lambda sender: sender.interleave(is_distant=is_distant))
+    def set_distant(self) -> None:
+        self.data_loop.run(self._do, ChunkSender.set_distant)
 
     def set_rates(self, rates: ConnectionRates) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import math
 import os
 import select
 import socket
@@ -115,8 +114,7 @@ class ChunkSender:
         """The chunk of which a slice is being sent."""
         self._begun: dict[int, Outgoing] = {}
         """The unfinished chunks, by swarm."""
-        self._slicing: Slicing | None = None
-        """Chooses the length of slices; None while the peer takes only one chunk at a time."""
+        self._slicing = Slicing()
         self._short_slice_bytes: int | None = None
         self._slice_left = 0
         self._pending = b""
@@ -177,10 +175,9 @@ class ChunkSender:
         self._queue.background = swarms
         self._review_pace()
 
-    def interleave(self, *, is_distant: bool) -> None:
-        """Send the slices of several chunks in turn, as the peer accepts that."""
-        if self._slicing is None:
-            self._slicing = Slicing(is_distant=is_distant)
+    def set_distant(self) -> None:
+        """Take the link for slow until its rate is measured."""
+        self._slicing = Slicing(is_distant=True)
 
     def prefer_subflows(self) -> None:
         """Send on the subflows as soon as there are some."""
@@ -200,7 +197,7 @@ class ChunkSender:
     def sending_rate(self) -> float:
         """The bytes/s at which data has left lately; infinity if that is not measured. Any thread
         may ask."""
-        return self._slicing.bytes_per_s if self._slicing is not None else math.inf
+        return self._slicing.bytes_per_s
 
     def _review_pace(self) -> None:
         """Wake the sender if it sleeps for a rate that no longer applies."""
@@ -344,10 +341,8 @@ class ChunkSender:
         """Begin a slice of the chunk whose turn it is; False if there is none."""
         if self._prefers_subflows and self.subflows is not None:
             self._use_subflows(self.subflows)
-        slicing = self._slicing
-        if slicing is not None:
-            slicing.measure(self.payload_bytes, self._loop.time())
-        is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
+        self._slicing.measure(self.payload_bytes, self._loop.time())
+        is_full = len(self._begun) >= INTERLEAVED_MAX
         while outgoing := self._queue.first(self._begun if is_full else None):
             error: Exception | None = None
             if outgoing.is_broken:
@@ -363,8 +358,7 @@ class ChunkSender:
                 return True
             self._queue.remove(outgoing)
             self._give_up(outgoing.header, error)
-        if slicing is not None:
-            slicing.pause()
+        self._slicing.pause()
         return False
 
     def _open(self, outgoing: Outgoing) -> Exception | None:
@@ -389,7 +383,7 @@ class ChunkSender:
 
     def _begin_slice(self, outgoing: Outgoing) -> None:
         header, done_bytes = outgoing.header, outgoing.done_bytes
-        short_bytes = self._slicing.slice_bytes(header) if self._slicing else None
+        short_bytes = self._slicing.slice_bytes(header)
         self._current, self._short_slice_bytes = outgoing, short_bytes
         self._slice_left = min(outgoing.next_bytes, short_bytes or SLICE_BYTES_MAX)
         self._queue.charge(header.swarm, self._slice_left)

@@ -142,10 +142,10 @@ class RenewRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class RenewAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The response: the next certificate, or the same while it is young, with its authority and
-    that one's lineage (strew.security.certificates.authority). Released versions send neither."""
+    that one's lineage (strew.security.certificates.authority)."""
 
     certificate: Pem
-    authority: Pem = ""
+    authority: Pem
     lineage: Lineage = ""
 
 

@@ -562,7 +562,7 @@ def host_name(text: str) -> str:
 
 def request_of(key_pem: bytes, name: str = "", *, is_tracker: bool = False) -> bytes:
     """Make a certificate request for a private key (PKCS #10, PEM). Its subject has the other
-    fields of an Applicant, which released versions ignore there. Raises ConfigurationError."""
+    fields of an Applicant. Raises ConfigurationError."""
     try:
         key = serialization.load_pem_private_key(key_pem, None)
     except UNREADABLE:

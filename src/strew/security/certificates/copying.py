@@ -55,8 +55,6 @@ class Copy(msgspec.Struct, frozen=True):
     tokens: tuple[Record, ...] = ()
     holders: Annotated[tuple[Holder, ...], msgspec.Meta(max_length=HOLDERS_AT_ONCE)] = ()
     is_whole: bool = True
-    grants_uses: bool = False
-    """Whether the sender answers requests for a use of a token. Released versions do not."""
     use: int | None = None
     """The number of the granted use. The answer to such a request has only the one token."""
 

@@ -120,9 +120,6 @@ class HeldCertificate:
     def take_renewed(self, chain: bytes, authority: bytes) -> None:
         """`take` for an answer that anybody may have sent. Its authority counts only if it is the
         known one or its successor, or has issued the present certificate."""
-        if not authority:  # a released tracker
-            self.take(chain)
-            return
         try:
             root = x509.load_pem_x509_certificate(authority)
             lineage = x509.load_pem_x509_certificates(chain)[1:]

@@ -1,5 +1,5 @@
 """At an origin that lacks chunks: requests them from its sources, in the order of the file. That
-is for sources of earlier releases, and for what the stream of a source does not bring.
+is for what the stream of a source does not bring.
 
 The whole fleet waits for this one link, so it must never idle. Requests need no offer, and many are
 open at once: they travel behind the chunks that the origin sends out, and a publisher may be far
@@ -19,11 +19,8 @@ class Filling:
 
     def __init__(self, state: SwarmState) -> None:
         self._state = state
-        self._shallow: set[PeerId] = set()
-        """Sources that refused a request. Earlier releases queue one chunk behind the one that they
-        send."""
         self._busy: set[PeerId] = set()
-        """Sources that refused their only request, and have made no offer since."""
+        """Sources that refused a request, and have neither made an offer nor sent since."""
 
     def request(self, now: float) -> None:
         """Request the first missing chunks, from sources that were never late first."""
@@ -50,10 +47,7 @@ class Filling:
             return 0
         if source.stalls:
             return 1 - len(incoming.from_sender(source))
-        open_count = len(incoming.requests(source))
-        if source.id in self._shallow:
-            return 1 - open_count
-        return SOURCE_PIPELINE_MAX - 1 - open_count
+        return SOURCE_PIPELINE_MAX - 1 - len(incoming.requests(source))
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""
@@ -61,9 +55,7 @@ class Filling:
 
     def on_refusal(self, source: Neighbour) -> None:
         """The source has refused a request, which is no longer open."""
-        self._shallow.add(source.id)
-        if not self._state.incoming.requests(source):
-            self._busy.add(source.id)
+        self._busy.add(source.id)
 
     def on_arriving(self, source: Neighbour, now: float) -> None:
         """The source begins to send a chunk: the requests that wait behind it are not late."""
@@ -72,5 +64,4 @@ class Filling:
 
     def on_left(self, peer: PeerId) -> None:
         """A neighbour is gone."""
-        self._shallow.discard(peer)
         self._busy.discard(peer)

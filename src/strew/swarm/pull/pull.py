@@ -205,7 +205,7 @@ class Pull:
         silent = [
             n
             for n in self._offers.values()
-            if n.streams and n.near and not (n.origin or n.have.bits & state.missing)
+            if n.near and not (n.origin or n.have.bits & state.missing)
             if n.id not in self._guessed
         ]
         room = max(0, self._credit - incoming.request_count)

@@ -116,11 +116,7 @@ class Children:
         share = state.sent_bytes * streams / (relay.sent_bytes * TREES) - 1
         if share > FEW_RATIO and now < relay.moved_s + state.hop.silence_s:
             asking = [n for n in state.neighbours.values() if n.requested_s > -math.inf]
-            if (
-                0 < len(asking) <= FEW_REQUESTERS
-                and all(n.streams for n in asking)
-                and relay.wanted
-            ):
+            if 0 < len(asking) <= FEW_REQUESTERS and relay.wanted:
                 return True
         return share > SERVED_RATIO and any(
             each.wanted & state.have.bits and peer not in self._lagging
@@ -173,7 +169,7 @@ class Children:
         state = self._state
         self._relay.unsubscribe(peer, self._children.pop((tree, peer)).chunks)
         neighbour = state.neighbours.get(peer)
-        if neighbour is not None and neighbour.streams:
+        if neighbour is not None:
             state.send(neighbour, Unroute(state.key, tree))
 
     def _places_of(self, peer: PeerId) -> list[_Child]:

@@ -154,7 +154,7 @@ class Parents:
         stream = self._streams.get(SOURCE)
         is_needed = stream is None or stream.parent is None
         is_needed |= stream is not None and stream.is_stalled and stream.parent is not source
-        if is_needed and source.streams:
+        if is_needed:
             if stream is not None and stream.parent is not None:
                 self._state.send(stream.parent, Unsubscribe(self._state.key, 0, NO_PLAN, 0))
             self._begin(SOURCE, _Stream(self._state.all, now, source), now)
@@ -287,10 +287,10 @@ class Parents:
             state.origin
             or now > self._begins_s
             or ahead > BEGINS_RATIO * (len(state.lengths) - state.have.count)
-            or any(n.offers and (n.origin or n.have.complete or not n.streams) for n in neighbours)
+            or any(n.offers and (n.origin or n.have.complete) for n in neighbours)
         ):
             self._begins_s = -math.inf
-        return now <= self._begins_s and any(n.streams for n in neighbours)
+        return now <= self._begins_s
 
     def shift_times(self, late_s: float) -> None:
         """Leave out `late_s`, the time for which this process did not run."""

@@ -75,14 +75,11 @@ class UplinkProbe:
                     due_s = now + state.lengths[index] / (FASTER_RATIO * bytes_per_s)
                     self._probe = _Probe(child.id, index, due_s)
                     self._tried.add(child.id)
-                    state.send_chunk(child, index, now, Role.OWNED)
+                    state.send_chunk(child, index, now, Role.PROBE)
                     return
 
     def slow_roots(self, sender: Neighbour, message: Passed, now: float) -> list[str]:
         """The first machines, if this answer to a probe shows that they are slow."""
         probe = self._probe
-        is_answer = probe is not None and (probe.peer, [probe.chunk]) == (
-            sender.id,
-            message.indexes,
-        )
+        is_answer = probe is not None and (probe.peer, probe.chunk) == (sender.id, message.index)
         return self._roots if probe is not None and is_answer and now < probe.due_s else []

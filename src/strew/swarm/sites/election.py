@@ -86,8 +86,8 @@ class Election:
         """The terms that this node has seen."""
         self._has_replaced = False
         self._has_outbid = False
-        """This node outbids a gateway only once for its base: earlier releases pass claims on
-        without `prospect`."""
+        """This node outbids a gateway only once for its base, so that two machines whose
+        senders come and go do not take turns."""
         self._enrolling: list[tuple[PlanMember, str]] = []
         self._enrol_s = 0.0
         self._enrol_tries = 0

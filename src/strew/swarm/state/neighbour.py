@@ -36,8 +36,6 @@ class Neighbour:
     """Grows with each neighbour that joins. Sorting by it makes decisions repeatable."""
     publishes: bool = False
     """The artifact was published there."""
-    streams: bool = False
-    """See `Join.streams`."""
     host: str = ""
     port: int = 0
     """The neighbour's port; 0 if it does not listen."""
@@ -111,7 +109,7 @@ class Neighbour:
     @property
     def takes_streams(self) -> bool:
         """Whether this neighbour can have a place in a plan of this site."""
-        return self.streams and self.fit and not (self.is_far or self.publishes)
+        return self.fit and not (self.is_far or self.publishes)
 
     @property
     def makes_plans(self) -> bool:

@@ -82,9 +82,6 @@ class Swarms:
                 traffic=counters,
             )
         )
-        part = self._driver.participation(swarm_key_of(artifact))
-        if terms.origin and notice and part is not None and not part.swarm.may_plan:
-            _log.info("not using streams, as many peers run an earlier release", artifact=artifact)
         if artifact in self._waiting:
             self._tell_wanted(artifact)
 
