@@ -22,7 +22,6 @@ from pathlib import Path
 import pytest
 
 from strew.client.machine.data_folders import ELSEWHERE
-from strew.mirrors.compat import migration
 from strew.security.signed_records import SIGNED_FILE
 from strew.store.disk import DiskStore
 from strew.store.index.database import STATE_FILE
@@ -68,6 +67,7 @@ in the middle of a download are alike, and SQLite writes each page of its log in
 ENDS = 4
 
 WHOLE = (
+    "format",
     "node.id",
     "names.json",
     "tokens.json",
@@ -203,9 +203,8 @@ class Victims:
             "floors": state_files(data / SIGNED_FILE),
             **{name: [data / f"{name}.new"] for name in WHOLE},
             "manifest": [data / f"manifests/{self.manifest.id[7:]}.manifest.new"],
-            **{name: [data / name] for name in ("tls", "imports")},
+            "tls": [data / "tls"],
             "reserve": [data / reserve.FILE],
-            "migration": [data / migration.FOLDER, data / migration.FOLDER / migration.LIST_NAME],
             "links": [Path(self.fleet.env["HOME"], ".local/share/strew", ELSEWHERE)],
             "folder": [self.fleet.folder / name],
         }

@@ -23,8 +23,6 @@ from prometheus_client import CollectorRegistry
 from strew.api.formats.mirror_values import (
     CompleteContent,
     ContentState,
-    ReadingReport,
-    ReadingRequest,
     SourceRecord,
 )
 from strew.content.image import MANIFEST_TYPES, Descriptor, Image, Repository
@@ -147,7 +145,7 @@ class Node:
     """The mirror of one process. All nodes share a table, but cannot send each other a byte."""
 
     def __init__(self, host: Host, leases: Leases, upstream: str) -> None:
-        self.contents = Contents(host, ContentReports(host, leases), lambda _: asyncio.sleep(0))
+        self.contents = Contents(host, ContentReports(host, leases))
         self.lookups = Lookups(self.contents)
         settings = structs.replace(host.settings, mirror_upstream=(upstream,), oci_tag_ttl_s=0.0)
         self.images = Images(settings, self.contents, lambda _: None)
@@ -224,27 +222,6 @@ async def test_a_node_without_a_way_to_the_registry_pins_no_tag(site: Site) -> N
     assert await sound.tag(OLD) == await blind.tag(None) == OLD
     assert await sound.tag(NEW) == NEW
     assert await blind.tag(None) == await sound.tag(None) == NEW
-
-
-async def test_a_version_without_the_time_of_its_answer_is_checked_at_the_source(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Nodes and coordinators of release 255167a6 drop that time."""
-    ask = Leases.ask
-
-    async def ask_without_time(leases: Leases, request: ReadingRequest) -> ReadingReport:
-        if request.state is not None:
-            record = structs.replace(request.state.record, checked_unix_s=0.0)
-            request = structs.replace(request, state=structs.replace(request.state, record=record))
-        return await ask(leases, request)
-
-    monkeypatch.setattr(Leases, "ask", ask_without_time)
-    first, second = site.nodes
-    await first.tag(OLD, 60.0)
-    assert await second.tag(NEW, 60.0) == NEW
-    assert await first.tag(NEW, 60.0) == NEW
-    assert await first.tag(OLD, 60.0) == NEW, "its own check holds for the usual time"
-    assert await second.tag(None) == NEW
 
 
 async def test_an_answer_is_later_than_the_one_it_replaces_whatever_the_clocks(
@@ -482,7 +459,6 @@ async def test_a_program_or_the_source_can_ask_for_a_check(site: Site) -> None:
 
 
 async def test_a_confirmation_brings_the_sources_new_cache_control(site: Site) -> None:
-    """The records of released nodes have none."""
     node = site.nodes[0]
     session = node.images.registries.session(site.repository, None)
 

@@ -2,12 +2,10 @@
 
 import os
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
 from strew.errors import UnavailableError
-from strew.mirrors.compat.migration import FOLDER, LIST_NAME, Migration
 from strew.mirrors.runtimes.clients import client_of
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
@@ -43,16 +41,3 @@ def test_a_removal_says_that_it_does_not_know_all_folders_of_containerd(tmp_path
     assert not runtime.remove()
     [step] = runtime.steps(is_removal=True)
     assert str(tmp_path / CONFIG) in step and "remove the mirror again" in step
-
-
-async def test_contents_of_an_earlier_release_stay_while_their_list_cannot_be_read(
-    tmp_path: Path,
-) -> None:
-    (tmp_path / FOLDER / LIST_NAME).mkdir(parents=True)
-    (content := tmp_path / FOLDER / f"{'a' * 32}-1").write_bytes(b"content")
-    host = mock.AsyncMock(settings=mock.Mock(data_folder=tmp_path))
-    migration = Migration(host, lambda _: None)
-    migration.load()
-    await migration.run()
-    await migration.close()
-    assert content.exists()

@@ -133,7 +133,6 @@ def test_a_change_that_the_process_could_not_read_is_refused(tmp_path: Path) -> 
 @pytest.mark.system
 @ROOT_ONLY
 def test_an_unreadable_file_is_reported_with_the_remedy(tmp_path: Path) -> None:
-    """As earlier versions left one."""
     folder = entered_by_all(tmp_path / "data")
     (folder / TRUST_FILE).write_text("{}")
     (folder / TRUST_FILE).chmod(0o640)

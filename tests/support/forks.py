@@ -302,11 +302,11 @@ def _become(
     sys.argv[1:] = words
     sys.orig_argv[1:] = ["-m", "strew", *words]  # with which it may start itself again
     if tracer:
-        _attach(tracer)
+        attach(tracer)
     return words
 
 
-def _attach(tracer: list[str]) -> None:
+def attach(tracer: list[str]) -> None:
     """Start a tracer of this process, and wait until it sees every call."""
     ctypes.CDLL(None).prctl(PR_SET_PTRACER, ctypes.c_long(-1))
     pid = os.posix_spawnp(tracer[0], [*tracer, "-p", str(os.getpid())], os.environ)

@@ -15,6 +15,7 @@ from strew.security.key_files import publisher_key
 from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.security.vault import Vault
+from strew.store.disk import require_current_format
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.state.sqlite import SqliteState
 from strew.tracker.state_copy import copy_state, opened
@@ -26,6 +27,7 @@ from tests.telemetry.fleets import recorded_fleet
 def filled(folder: Path) -> str:
     """A data folder with something of everything; returns a token."""
     folder.mkdir()
+    require_current_format(folder)
     state = SqliteState(folder / "tracker.sqlite")
     state.put_manifest(facts("app"), b"app")
     state.put_manifest(facts("old"), b"old")

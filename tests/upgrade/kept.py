@@ -1,25 +1,24 @@
-"""A fleet whose folders later versions have to open: what it has, and how it is kept.
+"""Records what later versions have to open, and runs fleets on such records.
 
     .venv/bin/python -m tests.upgrade.kept VERSION COMMIT
 
-writes the source of that commit and the folders of a fleet that ran it as archives beside this file
-(see `released.py`). docs/development.md says when that is due.
+writes three archives beside this file: the source of that commit, the folders of a fleet that ran
+it, and the PostgreSQL database of two of its trackers. docs/development.md says when that is due.
 """
 
 import hashlib
 import io
 import json
 import lzma
-import os
 import random
-import sqlite3
 import subprocess
 import sys
 import tarfile
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -30,15 +29,20 @@ from strew.security.vault import ADMIN_FILE
 from tests.faults.test_clocks import LIBRARIES
 from tests.mirrors.web_server import Source
 from tests.support import forks
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.ports import turn_at
-from tests.support.processes import Done, run
+from tests.support.postgres import programs, server
+from tests.support.processes import Done, run, until
+from tests.upgrade.archives import blocks, relocate
 from tests.upgrade.released import HERE, released, unpack
 
 NOT_NEEDED = ("dashboard/static",)
 """Folders of the source that no fleet needs."""
 
 CHART_VALUES = "deploy/helm/strew/values.yaml"
+
+KEY = FleetKey.parse("07" * 32)
+"""The fleet key of the small archives."""
 
 LIFE = "3650d"
 """Of names: the archives are opened for years."""
@@ -59,15 +63,40 @@ def outside_source() -> Iterator[Source]:
         yield source
 
 
-class KeptFleet(Members):
-    """A tracker and a node for each way of keeping data: files in place, releases side by side, and
-    contents from outside the fleet."""
+class KeyedFleet(Fleet):
+    """A fleet without processes whose commands have a given key, or none."""
+
+    def __init__(self, folder: Path, key: FleetKey | None) -> None:
+        super().__init__(folder, empty=True)
+        self._given_key = key
+        self.env["STREW_NAME_LIFE"] = LIFE
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self.key = FleetKey.parse("07" * 32)
-        self.env |= {"STREW_FLEET_KEY": self.key.text, "STREW_NAME_LIFE": LIFE}
+        if self._given_key is None:
+            del self.env["STREW_FLEET_KEY"]
+        else:
+            self.key, self.env["STREW_FLEET_KEY"] = self._given_key, self._given_key.text
         return self
+
+    def result_of(self, wrapped: Sequence[str], *words: str) -> dict[str, Any]:
+        """The result of a command of some version, in a process that has the fleet's clock."""
+        done = run(*words, "--json", env=self.env, cwd=self.folder, wrapped=wrapped)
+        assert done.code == 0, done.out
+        return done.final
+
+    def stop(self) -> None:
+        """End all processes."""
+        for process in reversed(self.machines.values()):
+            assert process.running.stop() == 0
+
+
+class KeptFleet(KeyedFleet):
+    """A tracker and a node for each way of keeping data: files in place, releases side by side, and
+    contents from outside the fleet."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder, KEY)
 
     def begin(self, wrapped: Sequence[str] = ()) -> None:
         """Start all of it, new or with the folders that are there."""
@@ -80,39 +109,32 @@ class KeptFleet(Members):
         self.door = self.member("door", *words, **options)
         self.all_know()
 
-    def stop(self) -> None:
-        """End all of it."""
-        for process in reversed(self.machines.values()):
-            assert process.running.stop() == 0
-
     def known(self) -> dict[str, Any]:
         """What the tracker knows: names and tokens."""
         names = self.serve.api.json("names")
-        words = ("--data", str(self.serve.data), "--at", self.serve.at, "--json")
-        tokens = self.run("token", "ls", *words)  # a process, which has the clock of the fleet
-        assert tokens.code == 0, tokens.out
+        words = ("--data", str(self.serve.data), "--at", self.serve.at)
+        tokens = self.result_of(self.serve.wrapped, "token", "ls", *words)["tokens"]
         return {
             "names": {
                 record["reference"]: [record["artifact"], record["version"]] for record in names
             },
-            "tokens": {
-                token["id"]: [token["role"], token["scope"]] for token in tokens.final["tokens"]
-            },
+            "tokens": {token["id"]: [token["role"], token["scope"]] for token in tokens},
         }
 
 
-class DatedFleet(Members):
+class DatedFleet(KeyedFleet):
     """A fleet from an archive whose certificates, tokens and parts expire. All its processes and
     commands have the clock of `age_days` after the archive was made, whatever the year is."""
 
-    def __init__(self, folder: Path, age_days: int = 0) -> None:
-        super().__init__(folder)
-        self.env |= clock_after(folder / "expected.json", age_days)
+    def __init__(self, folder: Path, age_days: int = 0, key: FleetKey | None = None) -> None:
+        super().__init__(folder, key)
+        (state,) = filter(Path.exists, (folder / "expected.json", folder / "known.json"))
+        self.env |= clock_after(state, age_days)
         forks.allow(self.env)
 
-    def call(self, *words: str) -> Done:
+    def call(self, *words: str, **env: str) -> Done:
         """In a process of its own, since the tests keep the real clock."""
-        return self.run(*words, "--json")
+        return run(*words, "--json", env=self.env | env, cwd=self.folder)
 
 
 def clock_after(file: Path, days: int = 0) -> dict[str, str]:
@@ -145,12 +167,7 @@ def make_tree(folder: Path, version: int) -> Path:
 def fill(fleet: KeptFleet, wrapped: Sequence[str]) -> None:
     """Publish, activate and edit as users do, and go on until all of it has arrived."""
     folder = fleet.folder / "source"
-
-    def say(*words: str) -> dict[str, Any]:
-        done = run(*words, "--json", env=fleet.env, cwd=fleet.folder, wrapped=wrapped)
-        assert done.code == 0, done.out
-        return done.final
-
+    say = partial(fleet.result_of, wrapped)
     fleet.env["STREW_AT"] = fleet.serve.at
     for version in (1, 2, 3):
         (folder / "app.bin").parent.mkdir(exist_ok=True)
@@ -170,25 +187,55 @@ def fill(fleet: KeptFleet, wrapped: Sequence[str]) -> None:
     (fleet.folder / "known.json").write_text(json.dumps(fleet.known()))
 
 
+def record_database(fleet: KeyedFleet, wrapped: Sequence[str]) -> None:
+    """Let two trackers fill a database, and lock their fleet. That leaves `dump.sql`, `known.json`
+    and the data folder of the tracker `a`, which is killed."""
+    say, file = partial(fleet.result_of, wrapped), fleet.folder / "app.bin"
+    with server() as database:
+
+        def count(table: str) -> int:
+            return int(database.run(f"SELECT count(*) FROM strew.{table}")[0][0])
+
+        a, b = (fleet.tracker(name, "--state", database.url(), wrapped=wrapped) for name in "ab")
+        fleet.member("node", by=[a.at], follow="app:*", wrapped=wrapped)
+        fleet.all_know()
+        for tag, tracker in enumerate((a, a, b), 1):
+            file.write_bytes(blocks(20, tag))
+            say("push", str(file), f"app:{tag}", "--at", tracker.at, "--wait")
+        own = ("--at", a.at, "--data", str(a.data))
+        say("rm", "app:1", "--at", a.at)
+        roles = {
+            "read": ("read", "--scope", "app:*"),
+            "publish": ("publish",),
+            "revoked": ("publish",),
+        }
+        ids = {use: say("token", "new", "--role", *role, *own)["id"] for use, role in roles.items()}
+        say("token", "revoke", ids["revoked"], *own)
+        names = {name["reference"]: name["artifact"] for name in say("ls", "--at", a.at)["names"]}
+        until(lambda: count("recordings") == 3, "the recordings", 300)
+        say("lock", "--force", *own)
+        for name in ("node", "b"):
+            assert fleet.machines[name].running.stop() == 0
+        a.kill()
+        known = {
+            "publisher": a.running.event("listening")["publisher"],
+            "names": names,
+            "state": "locked",
+            "tokens": {token: use for use, token in ids.items()},
+            "audit lines": count("audit"),
+            "recordings": count("recordings"),
+        }
+        command = [f"{programs()}/pg_dump", "--inserts", "--no-owner", "--schema=strew"]
+        lines = subprocess.check_output([*command, database.url()], text=True).splitlines(True)
+    statements = (line for line in lines if not line.startswith("\\"))  # those are for psql
+    (fleet.folder / "dump.sql").write_text("".join(statements))
+    (fleet.folder / "known.json").write_text(json.dumps(known))
+
+
 def opened(folder: Path, version: str) -> None:
     """Unpack the folders of a version there."""
     unpack(f"data-{version}.tar.xz", folder)
     relocate(folder, b"/fleet", {})
-
-
-def relocate(folder: Path, made_in: bytes, renamed: dict[bytes, bytes]) -> None:
-    """Make it seem that a fleet has always been in this folder: nodes know their files by absolute
-    path. `made_in` is the end of the path that it had; `renamed` are parts below that."""
-    for index in folder.glob("*.data/index.sqlite"):
-        with closing(sqlite3.connect(index)) as database, database:
-            for table, column in (("artifacts", "root"), ("mounts", "folder")):
-                for (path,) in database.execute(f"SELECT {column} FROM {table}").fetchall():
-                    below = path.partition(made_in)[2]
-                    for old, new in renamed.items():
-                        below = below.replace(old, new)
-                    new_path = os.fsencode(folder) + below
-                    change = f"UPDATE OR REPLACE {table} SET {column} = ? WHERE {column} = ?"
-                    database.execute(change, (new_path, path))
 
 
 def pack(folder: Path, into: Path, *without: str) -> None:
@@ -226,6 +273,12 @@ def main(version: str, commit: str) -> None:
             # A reserve is megabytes of random bytes, and a process makes it anew.
             reserves = (f"{name}.data/reserve" for name in fleet.machines)
             pack(folder, HERE / f"data-{version}.tar.xz", "home", "source", *reserves)
+        folder = Path(scratch, "postgres")
+        folder.mkdir()
+        with KeyedFleet(folder, KEY) as fleet:
+            record_database(fleet, wrapped)
+            others = ("home", "app.bin", "a.data/reserve", "b.data", "node", "node.data")
+            pack(folder, HERE / f"postgres-{version}.tar.xz", *others)
 
 
 if __name__ == "__main__":

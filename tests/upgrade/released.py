@@ -22,15 +22,11 @@ LAST = "0.3.0"
 """The last release."""
 LAST_COMMIT = "8fc2d8bf"
 
-FIRST = "0.1.0"
-SECOND = "49a1eb0"
-THIRD = "255167a6"
-FOURTH = "753d1ef8"
-FIFTH = "567ffc8b"
-SIXTH = "4c2d005e"
-
-TAGGED = ("0.2.0",)
+TAGGED = ("0.2.0", "0.3.0")
 """The releases whose data `tests.upgrade.kept` has recorded."""
+
+WITH_DATABASE = ("49a1eb0", "0.3.0")
+"""The releases of which there is a PostgreSQL database."""
 
 
 def unpack(archive: str, folder: Path) -> None:

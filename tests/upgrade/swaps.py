@@ -70,13 +70,11 @@ def update(machine: Path, origin: DiskStore, old: Manifest, new: Manifest, step:
 
 def complete(machine: Path, origin: DiskStore, old: Manifest, new: Manifest) -> None:
     app = machine / "into/app"
-    for is_last in (False, True):  # what the first process finds is done when it ends
+    for _ in range(2):  # what the first process finds is done when it ends
         store = DiskStore(machine / "store")
         fetch(store, origin, new, app)
         store.finish(new.id)
-        # a released version may fail to read it while its own thread moves it into the store
-        if is_last or sys.argv[4] == "today":
-            assert store.read(old.id, 0) == b"1", machine
+        assert store.read(old.id, 0) == b"1", machine
         store.close()
     assert {path.name: path.read_text() for path in app.iterdir()} == {"own": "own", "v": "2"}
 

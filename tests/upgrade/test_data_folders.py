@@ -1,16 +1,22 @@
-"""An upgraded machine goes on with the data folder that it has."""
+"""An upgraded machine goes on with the data folder that it has.
 
+`folders.tar.xz` has a tracker and a node of three releases, to which `source` was pushed.
+"""
+
+import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support.members import Members, Process, make_file
+from tests.support.machines import Machine
 from tests.support.processes import until
+from tests.support.trees import make_file
+from tests.upgrade.archives import restore
+from tests.upgrade.kept import KEY, DatedFleet
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
 def tree(folder: Path) -> dict[str, bytes]:
@@ -24,62 +30,32 @@ def tree(folder: Path) -> dict[str, bytes]:
     return found
 
 
-def names(tracker: Process) -> dict[str, tuple[str, int]]:
-    """What each name means. The oldest release also lists histories, as it does not know that a
-    name can be withdrawn."""
-    return {
-        record["reference"]: (record["artifact"], record["version"])
-        for record in tracker.api.json("names")
-        if ":strew.history" not in record["reference"]
-    }
-
-
-def swarms(process: Process) -> dict[str, dict[str, Any]]:
-    """What the process gives and takes."""
-    return dict(process.node()["swarms"])
-
-
-def goes_on(members: Members, tracker: Process, node: Process, files: dict[str, bytes]) -> None:
-    """Both give what they had, nothing is fetched again, and the commands say that all is well."""
-    artifacts = {artifact for artifact, _ in names(tracker).values()}
-
-    def gives(process: Process) -> bool:
-        found = swarms(process)
-        return all(found.get(artifact, {}).get("state") == "seeding" for artifact in artifacts)
-
-    until(lambda: gives(tracker) and gives(node), "both to give what they had")
-    assert not sum(swarm["received_bytes"] for swarm in swarms(node).values())
-    assert tree(node.into) == files
-    for path in ("app.bin", "site"):
-        checked = members.call("verify", str(node.into / path), "--data", str(node.data))
-        assert checked.code == 0 and checked.final["intact"], checked.err
-    got = members.call("get", "app:1", "--at", tracker.at, "--output", "copy")
-    assert got.code == 0, got.err
-    assert (members.folder / "copy").read_bytes() == files["app.bin"]
-    (members.folder / "copy").unlink()
+def gives(machine: Machine, artifacts: list[str]) -> bool:
+    return all(machine.api.swarm(artifact).get("state") == "seeding" for artifact in artifacts)
 
 
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize("release", ["old", pytest.param("third", marks=pytest.mark.slow), "last"])
-def test_each_version_opens_the_folders_of_the_other(
-    tmp_path: Path, request: pytest.FixtureRequest, release: str
+@pytest.mark.parametrize("release", ["0.1.0", "255167a6", "4c2d005e"])
+def test_names_and_files_are_as_before_and_the_next_version_arrives(
+    tmp_path: Path, release: str
 ) -> None:
-    old: tuple[str, ...] = request.getfixturevalue(release)
-    source = tmp_path / "source"
-    make_file(source / "site/index.html", 50_000)
-    make_file(source / "site/pictures/one", 300_000)
-    known: dict[str, tuple[str, int]] = {}
-    with Members(tmp_path) as members:
-        for life, version in enumerate((old, ())):
-            tracker = members.tracker("tracker", wrapped=version)
-            trust = ("--trust", tracker.running.event("listening")["publisher"])
-            node = members.member("node", *trust, by=[tracker.at], follow="app:*", wrapped=version)
-            if known:
-                assert names(tracker) == known
-                goes_on(members, tracker, node, tree(source))
-            else:
-                members.publish(source / "site", "app:site", tracker)
-            members.publish(make_file(source / "app.bin", 300_000, life), "app:1", tracker)
-            until(lambda into=node.into: tree(into) == tree(source), "the next version")
-            known = names(tracker)
-            assert [process.running.stop() for process in (node, tracker)] == [0, 0]
+    restore("folders", tmp_path)
+    folder = tmp_path / release
+    known, source = json.loads((folder / "known.json").read_text()), folder / "source"
+    with DatedFleet(folder, key=KEY) as fleet:
+        tracker = fleet.tracker("tracker")
+        node = fleet.member("node", "--trust", known["publisher"], by=[tracker.at], follow="app:*")
+        assert {reference: tracker.names(reference) for reference in known["names"]} == known[
+            "names"
+        ]
+        artifacts = list(known["names"].values())
+        until(lambda: gives(tracker, artifacts) and gives(node, artifacts), "both to give them")
+        assert not sum(swarm["received_bytes"] for swarm in node.node()["swarms"].values())
+        assert tree(node.into) == tree(source)
+        for path in ("app.bin", "site"):
+            assert fleet.ask("verify", str(node.into / path), "--data", str(node.data))["intact"]
+        fleet.ask("get", "app:1", "--at", tracker.at, "--output", "copy")
+        assert (folder / "copy").read_bytes() == (source / "app.bin").read_bytes()
+
+        fleet.publish(make_file(source / "app.bin", 300_000), "app:1", tracker)
+        until(lambda: tree(node.into) == tree(source), "the next version")

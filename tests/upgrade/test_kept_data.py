@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.members import make_file
 from tests.support.processes import until
+from tests.support.trees import make_file
 from tests.upgrade.kept import OUTSIDE, KeptFleet, clock_after, opened, outside_source
-from tests.upgrade.released import SECOND, TAGGED
+from tests.upgrade.released import TAGGED
 
 pytestmark = pytest.mark.slow
 
@@ -51,13 +51,13 @@ def goes_on(fleet: KeptFleet, before: dict[str, object]) -> None:
 
 @pytest.mark.guard("released data")
 def test_names_files_edits_releases_and_outside_contents_are_as_before(tmp_path: Path) -> None:
-    opened(tmp_path, SECOND)
+    opened(tmp_path, "49a1eb0")
     before = state(tmp_path / "flat", tmp_path / "releases")
     assert before[str(tmp_path / "releases/rel/current")] == "releases/2"
     with KeptFleet(tmp_path) as fleet:
         fleet.begin()
         goes_on(fleet, before)
-        until(lambda: not (fleet.door.data / "doors").exists(), "the folder to be migrated")
+        assert not (fleet.door.data / "doors").exists()
         file = make_file(tmp_path / "source/app.bin", 100_000)
         fleet.publish(file, "app:4", fleet.serve)
         until(lambda: fleet.flat.shows(file), "the next version")

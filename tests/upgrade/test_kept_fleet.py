@@ -5,17 +5,13 @@ images, and a node that was killed before app:3. That of 753d1ef8 also has zones
 with a token, the folders of `strew cp` and `strew get`, the copies that they and `strew push` keep
 for patches, and a ticket. That of 567ffc8b also has a history, a merged folder, an interrupted
 download, and the fleet of `test_kept_lock.py`. That of 4c2d005e also has numbered folders in
-`.before-strew`, and the fleet of `test_kept_pair.py`. `expected.json` in each has the state.
+`.before-strew`, and the fleet of `test_kept_pair.py`. That of 8fc2d8bf, which is 0.3.0, also has
+the fleet of `test_kept_tags.py`. `expected.json` in each has the state.
 """
 
-import hashlib
 import json
 import os
 import random
-import struct
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,65 +20,43 @@ import pytest
 
 from strew.client.tickets.ticket import parse_ticket
 from strew.fleet import FleetKey
-from tests.mirrors.web_server import Source
-from tests.support.members import Members, Process, make_file
-from tests.support.ports import turn_at
-from tests.support.processes import environment, run, until
-from tests.upgrade.kept import LIFE, DatedFleet, clock_after, relocate
-from tests.upgrade.released import FIFTH, FOURTH, SIXTH, THIRD, restore_attributes, unpack
+from tests.support.machines import Fleet, Machine
+from tests.support.processes import until
+from tests.support.trees import make_file
+from tests.upgrade.archives import blocks, renumber_parts
+from tests.upgrade.fleets import (
+    SOURCE,
+    UPSTREAM,
+    check_history,
+    cp,
+    digest,
+    source_of,
+    unpack_fleet,
+)
+from tests.upgrade.kept import DatedFleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
-SOURCE_PORT = 24209
-"""Mirrored contents are known by an address with this port."""
-SOURCE = f"127.0.0.1:{SOURCE_PORT}"
-
 MADE_IN = "/srv/strew-kept"
 
-UPSTREAM = ("--mirror-upstream", f"http://{SOURCE}")
 COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
 KEPT_ASIDE = {
-    FIFTH: {"first/many/settings": "merged/many\n", "1/many/0": "small\n"},
-    SIXTH: {
+    "567ffc8b": {"first/many/settings": "merged/many\n", "1/many/0": "small\n"},
+    "4c2d005e": {
         "1/many/settings": "merged/many\n",
         "2/many/leaves": "has left\n",
         "3/many/0": "small\n",
     },
 }
+KEPT_ASIDE["8fc2d8bf"] = KEPT_ASIDE["4c2d005e"]
 """What `.before-strew` has after a further merge, for which the file `0` has left the source."""
 
-HISTORY = {
-    "activations": ("reference", "activated_unix_s", "result", "partial", "rolled_back", "removed"),
-    "changes": ("reference", "unix_s", "action", "token", "token_name", "source"),
-}
-"""The fields that `expected.json` has of each entry."""
 
-
-@contextmanager
-def source_of(files: dict[str, bytes]) -> Iterator[Source]:
-    """Serve files at SOURCE. Tests that run side by side take turns at the port."""
-    with turn_at(SOURCE_PORT), Source(files, port=SOURCE_PORT) as source:
-        yield source
-
-
-def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
-    """Put the folders where `Members` looks for them. Returns the expected state."""
-    unpack(f"data-{version}.tar.xz", folder)
-    if version != THIRD:
-        restore_attributes(f"data-{version}.tar.xz", folder)
-    for path in list((folder / "strew-kept").iterdir()):
-        path.rename(folder / path.name)
-    for path in (folder / "serve", *folder.glob("*.store")):
-        path.rename(path.with_suffix(".data"))
-    relocate(folder, b"/strew-kept", {b".store/": b".data/", b"/serve/": b"/serve.data/"})
-    return dict(json.loads((folder / "expected.json").read_text()))
-
-
-def start(fleet: Members) -> Process:
+def start(fleet: Fleet) -> Machine:
     """Start all but the node that is away. Returns `serve`."""
     has_sites = (fleet.folder / "site.toml").exists()
 
@@ -106,10 +80,6 @@ def start(fleet: Members) -> Process:
     return serve
 
 
-def digest(content: bytes) -> str:
-    return f"sha256:{hashlib.sha256(content).hexdigest()}"
-
-
 def files_in(folder: Path) -> dict[str, str]:
     """The digests of the files that users see, and the targets of links."""
     paths = (path for name in VISIBLE for path in (folder / name).rglob("*"))
@@ -122,7 +92,7 @@ def files_in(folder: Path) -> dict[str, str]:
     }
 
 
-def check_files(fleet: Members, expected: dict[str, Any]) -> None:
+def check_files(fleet: Fleet, expected: dict[str, Any]) -> None:
     """Nodes give what they had, from their own disks, and run no command again."""
 
     def gives(name: str) -> bool:
@@ -149,7 +119,7 @@ def check_files(fleet: Members, expected: dict[str, Any]) -> None:
         assert not sum(swarm["received_bytes"] for swarm in process.node()["swarms"].values())
 
 
-def check_mirror(mirror: Process) -> None:
+def check_mirror(mirror: Machine) -> None:
     """The mirror gives a file, a pulled image and a prefetched one without their source."""
     assert mirror.api.bytes(f"/url/http://{SOURCE}/a.bin") == random.Random(1).randbytes(200_000)
     for tag in ("pulled", "pushed"):
@@ -159,7 +129,7 @@ def check_mirror(mirror: Process) -> None:
             assert digest(blob) == part["digest"]
 
 
-def check_tokens(fleet: Members, serve: Process, expected: dict[str, Any]) -> None:
+def check_tokens(fleet: Fleet, serve: Machine, expected: dict[str, Any]) -> None:
     listed = fleet.call("token", "ls", "--data", str(serve.data)).final["tokens"]
     live = (token for token in listed if token["state"] == "live" and token["role"] != "admin")
     assert {token["id"]: [token["role"], token["scope"]] for token in live} == expected["tokens"]
@@ -173,7 +143,7 @@ def table(seed: int, version: int) -> bytes:
     return "".join(marked).encode()
 
 
-def check_commands(fleet: Members, expected: dict[str, Any]) -> None:
+def check_commands(fleet: Fleet, expected: dict[str, Any]) -> None:
     """What 753d1ef8 stored beyond the release before it is still used."""
     folder, mirror = fleet.folder, fleet.machines["mirror"]
     moved = mirror.api.bytes(f"/v2/org/app/manifests/moved?ns={SOURCE}")
@@ -193,48 +163,15 @@ def check_commands(fleet: Members, expected: dict[str, Any]) -> None:
     del fleet.env["STREW_DATA"]
 
 
-def blocks(count: int) -> bytes:
-    """A file of the archive: this many blocks of 4 kB, which all differ."""
-    return b"".join(b"%08d" % number * 512 for number in range(count))
-
-
-def check_history(fleet: Members, name: str, expected: dict[str, Any]) -> None:
-    shown = fleet.call("show", name, "--history").final
-    for kind, keys in HISTORY.items():
-        lines = [" ".join(str(entry[key]) for key in keys) for entry in shown[kind]]
-        assert lines == expected[kind]
-    last, *earlier = shown["activations"]
-    stays = earlier and earlier[0]["rolled_back"]  # released versions went back to that one
-    assert shown["rollback_artifact"] == (last["artifact"] if stays else expected["rollback"])
-
-
-def renumber_parts(folder: Path) -> None:
-    """The list of a part's chunks begins with the part's inode, which no archive keeps."""
-    for have in folder.rglob("*.have"):
-        inode = struct.pack("<Q", have.with_suffix(".part").stat().st_ino)
-        have.write_bytes(inode + have.read_bytes()[len(inode) :])
-
-
-def check_interrupted_download(fleet: Members) -> None:
+def check_interrupted_download(fleet: Fleet) -> None:
     renumber_parts(fleet.folder / "resumed")
     got = fleet.call("get", "slow:1", "-o", "resumed/slow.bin", "--pack", "never").final
     assert got["reused_bytes"] > 300_000
     assert (fleet.folder / "resumed/slow.bin").read_bytes() == blocks(700)
 
 
-def cp(folder: Path, source: str, target: str, *flags: str) -> dict[str, Any]:
-    """Copy to a host that is this machine, with the archive's data folder of commands."""
-    env = environment(folder / "home", STREW_DATA=str(folder / "client"))
-    env |= {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
-    env |= clock_after(folder / "expected.json")
-    words = ("cp", source, f"host:{target}", *flags, "--listen", "127.0.0.1", "--json")
-    done = run(*words, env=env, cwd=folder)
-    assert done.code == 0, done.out
-    return done.final
-
-
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize("release", [FIFTH, SIXTH])
+@pytest.mark.parametrize("release", KEPT_ASIDE)
 def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) -> None:
     unpack_fleet(tmp_path, release)
     many = tmp_path / "merged/many"
@@ -251,7 +188,7 @@ def test_cp_merges_into_the_folder_of_a_release(tmp_path: Path, release: str) ->
     assert kept == KEPT_ASIDE[release]
 
 
-@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
+@pytest.mark.parametrize("release", ["753d1ef8", "567ffc8b", "4c2d005e", "8fc2d8bf"])
 def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     tmp_path: Path, release: str
 ) -> None:
@@ -276,14 +213,13 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
 
 
 @pytest.mark.guard("released data")
-@pytest.mark.parametrize("version", [SIXTH, FIFTH, FOURTH, THIRD])
+@pytest.mark.parametrize("version", ["8fc2d8bf", "4c2d005e", "567ffc8b", "753d1ef8", "255167a6"])
 @pytest.mark.timeout(900)  # each also waits for the others
 def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_path: Path) -> None:
     expected = unpack_fleet(tmp_path, version)
-    with source_of({}) as source, DatedFleet(tmp_path) as fleet:
+    key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
+    with source_of({}) as source, DatedFleet(tmp_path, key=key) as fleet:
         source.limited, source.limiting = 1_000_000, (503, {})
-        fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
-        fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
         serve = start(fleet)
         names = serve.api.json("names")
         known = {name["reference"]: [name["artifact"], name["version"]] for name in names}
@@ -292,11 +228,11 @@ def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_
         check_tokens(fleet, serve, expected)
         check_files(fleet, expected)
         until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
-        if version in (FIFTH, SIXTH):
+        if version in KEPT_ASIDE:
             assert serve.api.json("state")["state"] == expected["encrypted"]
             check_history(fleet, "rel", expected["history"])
             check_interrupted_download(fleet)
-        if version != THIRD:
+        if version != "255167a6":
             check_commands(fleet, expected)
         away = fleet.member("away", by=[serve.at], follow="app:*")
         until(lambda: away.shows(tmp_path / "flat/app.bin"), "the node to catch up")

@@ -1,4 +1,4 @@
-"""The locked fleet with two trackers in the archive of 4c2d005e opens in today's version.
+"""The locked fleet with two trackers in the archives since 4c2d005e opens in today's version.
 
 Its trackers are `first` and `second`. shop:bad has failed, shop:2 was rolled back, and shop:3 is
 active only on `canary`, which also has two volumes. `sleeper` was stopped while it downloaded
@@ -14,19 +14,16 @@ from typing import Any
 import pytest
 
 from strew.agent.volumes.calls import ListPods, Take, ask_node
-from tests.support.members import Process
 from tests.support.processes import run, until
-from tests.upgrade.released import SIXTH
-from tests.upgrade.test_kept_fleet import (
+from tests.upgrade.archives import blocks, renumber_parts
+from tests.upgrade.fleets import (
     UPSTREAM,
-    blocks,
+    LockedFleet,
     check_history,
     digest,
-    renumber_parts,
     source_of,
     unpack_fleet,
 )
-from tests.upgrade.test_kept_lock import LockedFleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
@@ -39,7 +36,7 @@ SHOP = ("--follow", "shop:*", "--layout", "releases", "--run", HOOK)
 
 def start_node(fleet: LockedFleet, name: str, *flags: str) -> None:
     words = ("node", "--join", fleet.env["STREW_AT"], "--into", f"{name}.files", *SHOP, *flags)
-    fleet.machines[name] = Process(fleet, name, words)
+    fleet.add(name, words)
 
 
 def authority_of(fleet: LockedFleet, name: str) -> str:
@@ -120,8 +117,11 @@ def check_rollout(fleet: LockedFleet) -> None:
 
 @pytest.mark.guard("released data")
 @pytest.mark.timeout(900)  # it waits for the port of the source
-def test_two_trackers_a_rollout_and_unfinished_downloads_go_on(tmp_path: Path) -> None:
-    unpack_fleet(tmp_path, SIXTH)
+@pytest.mark.parametrize("version", ["4c2d005e", "8fc2d8bf"])
+def test_two_trackers_a_rollout_and_unfinished_downloads_go_on(
+    tmp_path: Path, version: str
+) -> None:
+    unpack_fleet(tmp_path, version)
     renumber_parts(tmp_path / "pair")
     with LockedFleet(tmp_path / "pair") as fleet:
         expected = json.loads((fleet.folder / "expected.json").read_text())

@@ -22,7 +22,7 @@ from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
-from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state, state_in
+from strew.security.fleet_state import TOKENS_FILE, keep_state, state_in
 from strew.security.vault import ADMIN_FILE, Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
@@ -96,6 +96,8 @@ def _keep_tokens(settings: Settings, vault: Vault) -> None:
     vault.owner = peer_id_in(folder)
     vault.is_locked |= settings.tls_cert is None and state_in(folder) == "locked"
     try:
+        if vault.is_locked:  # perhaps only the database knows that
+            keep_state(folder, "locked")
         vault.keep()
     except (DatabaseAwayError, DiskError) as error:
         _log.warning("starting before the tokens are saved", reason=str(error))
@@ -182,8 +184,6 @@ def keep_peer_id(folder: Path, text: str) -> PeerId:
     """Give this node an id. Raises DiskError."""
     try:
         make_private_folder(folder)
-        if not any((folder / name).exists() for name in (PEER_ID_FILE, STATE_FILE)):
-            keep_state(folder, "encrypted")  # no released version has used this folder
         write_whole(folder / PEER_ID_FILE, f"{text}\n".encode())
     except OSError as error:
         raise DiskError(

@@ -47,9 +47,9 @@ only where there are 4096. Larger averages: slow links end later; smaller ones: 
 links do, and slow ones whose processors are full."""
 
 MAX_OVER_AVERAGE = 1.5
-"""The longest chunk, as a multiple of the average. A machine that passes on only whole chunks, as
-0.2.0 does, delays the end of a transfer by the time of the longest. Lower limits cut more often
-where the content does not say so, and then more is new in the next version (1.25: a quarter)."""
+"""The longest chunk, as a multiple of the average. A machine that passes on only whole chunks
+delays the end of a transfer by the time of the longest. Lower limits cut more often where the
+content does not say so, and then more is new in the next version (1.25: a quarter)."""
 
 MIN_UNDER_AVERAGE = 4
 NORMALIZATION = 3

@@ -55,8 +55,7 @@ MANIFEST_BYTES_MAX = 64 * 1024 * 1024
 take 3 MB."""
 
 FORMAT_1_BYTES_MAX = 16 * 1024 * 1024
-"""The largest manifest of format 1. Released versions take no more; room for 2 TB in chunks of 4
-MiB."""
+"""The largest manifest of format 1. It has room for 2 TB in chunks of 4 MiB."""
 
 CHUNKS_MAX = 1 << 20
 """The most chunks of one artifact, which bounds bitfields to 128 KiB."""

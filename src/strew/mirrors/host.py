@@ -400,13 +400,6 @@ class Host:
         """Count bytes that came from a source outside the fleet."""
         self._process.metrics.source_bytes.inc(count)
 
-    async def pace_upload(self, sent_bytes: int) -> None:
-        """Count bytes that were sent to a node outside a swarm, and wait for the rate limit."""
-        uplink = self._process.buckets.up
-        uplink.take(sent_bytes)
-        while (wait_s := uplink.wait_s()) > 0:
-            await asyncio.sleep(wait_s)
-
 
 def age_of(member: Member) -> tuple[int, str]:
     """Sorts members by the time of their start."""

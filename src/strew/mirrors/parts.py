@@ -8,11 +8,8 @@ from functools import partial
 
 from aiohttp import hdrs, web
 
-from strew.api.formats.mirror_values import CopyRequest, SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
 from strew.errors import InputChangedError, PeerError
-from strew.mirrors.compat import imports as released_imports
-from strew.mirrors.compat.copies import send_copy
-from strew.mirrors.compat.migration import Migration
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.engine.reports import ContentReports
@@ -37,16 +34,14 @@ from strew.settings.settings import Settings
 class MirrorParts:
     """The sources, the engine and the mirrors of a running process. The caller closes them."""
 
-    def __init__(
-        self, host: Host, settings: Settings, reports: ContentReports, migration: Migration
-    ) -> None:
+    def __init__(self, host: Host, settings: Settings, reports: ContentReports) -> None:
         self.host = host
         self.sources = Sources(
             settings, host.count_source_bytes, self._page, partial(find_file, host)
         )
         host.on_fleet_state(self.sources.repositories.forget_shared)
         self._hub = Hub(self.sources.repositories, self.send)
-        self.contents = Contents(host, reports, migration.take)
+        self.contents = Contents(host, reports)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
         self.urls = UrlMirror(self.sources.urls, self.contents, self._sender)
@@ -57,9 +52,7 @@ class MirrorParts:
             self.images, self.contents, self._sender, evidence, asks_login=asks_login
         )
         self.prefetcher = Prefetcher(host, self.images, self.contents)
-        self.imports = Imports(
-            host, self.sources, self.prefetcher, self.contents, partial(released_imports.find, host)
-        )
+        self.imports = Imports(host, self.sources, self.prefetcher, self.contents)
 
     async def close(self) -> None:
         """End all downloads, and the leases of this node."""
@@ -75,10 +68,6 @@ class MirrorParts:
             return await self._hub.answer(request)
         except PeerError as error:
             raise refusal_of(error) from None
-
-    async def send_copy(self, request: web.Request, wanted: CopyRequest) -> web.StreamResponse:
-        """Send a content to a node of release 49a1eb0. Raises NotFoundError if it is not here."""
-        return await send_copy(request, wanted, self.host, self.contents)
 
     async def send(
         self, request: web.Request, location: Location, record: SourceRecord

@@ -1,7 +1,7 @@
 """The mirrors of one node: decides which programs may use them, and when their parts are loaded.
 
 Every node coordinates readers and reports its contents. The rest, strew.mirrors.parts, is loaded at
-the start if a mirror is open, and otherwise for the first import, image or copy."""
+the start if a mirror is open, and otherwise for the first import or image."""
 
 from __future__ import annotations
 
@@ -22,9 +22,6 @@ from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Member
 from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.late_imports import import_late
-from strew.mirrors.compat import imports as released_imports
-from strew.mirrors.compat.migration import Migration
-from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.coordination.roles import NODE, CoordinatorRole
@@ -48,15 +45,13 @@ class Mirrors:
 
     def __init__(self, settings: Settings, role: CoordinatorRole = NODE) -> None:
         self._settings, self._role = settings, role
-        now = asyncio.get_running_loop().time
         self._leases = Leases(
-            now,
+            asyncio.get_running_loop().time,
             self._member,
             admit_tracker_question=role.admit_tracker_question,
             is_strict=self._is_strict,
             is_in_tracker_site=self._is_in_tracker_site,
         )
-        self._released = ReleasedLeases(now, self._leases, is_strict=self._is_strict)
         self._allowed = [ipaddress.ip_network(text) for text in settings.mirror_allow]
         self._running: _Running | None = None
 
@@ -68,8 +63,6 @@ class Mirrors:
         return {
             **ImportHandlers(self._imports).handlers(),
             "reading": partial(answer_node, self._leases, self._member),
-            "lease": self._released.answer,
-            "copy": self._copy,
             "transfers": self._transfers,
             "url": self._url,
             **dict.fromkeys(("hf", "hf-paths", *HF_WRITES.values()), self._hf),
@@ -82,10 +75,9 @@ class Mirrors:
         host = Host(process)
         self._running = running = _Running(host, self._settings, self._leases)
         try:
-            await in_thread(running.open)
             works: dict[str, tasks.Work] = {
                 "reports of contents": running.reports.run,
-                "migration": running.migration.run,
+                "limit of the cache": host.keep_cache_limit,
                 "images": partial(host.run_prefetches, running.fetch_image),
             }
             if self._settings.mirror:
@@ -119,10 +111,6 @@ class Mirrors:
         others = await self._required().host.transfers()
         found = [*self._leases.downloads.summaries(), *others]
         return json_response(sorted(found, key=lambda summary: -summary.published_unix_s))
-
-    async def _copy(self, request: web.Request) -> web.StreamResponse:
-        wanted, running = await copy_request_in(request), self._required()
-        return await (await running.parts()).send_copy(request, wanted)
 
     async def _imports(self) -> Imports:
         return (await self._required().parts()).imports
@@ -170,16 +158,10 @@ class _Running:
         self._settings = settings
         host.on_departure(leases.on_departed)
         self.reports = ContentReports(host, leases)
-        self.migration = Migration(host, self.reports.add)
         self._parts: MirrorParts | None = None
         self._loading = asyncio.Lock()
         """Keeps many first requests from taking a thread each."""
         self._is_closed = False
-
-    def open(self) -> None:
-        """Read what an earlier process left."""
-        self.migration.load()
-        released_imports.take_over(self.host.store, self.host.settings.data_folder)
 
     async def parts(self) -> MirrorParts:
         """Return the parts that read and serve contents; the first call imports and creates them.
@@ -191,7 +173,7 @@ class _Running:
 
                 if self._is_closed:
                     raise UnavailableError("this process stops", hint="try again")
-                self._parts = MirrorParts(self.host, self._settings, self.reports, self.migration)
+                self._parts = MirrorParts(self.host, self._settings, self.reports)
             return self._parts
 
     async def fetch_image(self, attempt: ImageAttempt) -> list[ArtifactId]:
@@ -203,4 +185,3 @@ class _Running:
         self._is_closed = True
         if self._parts is not None:
             await self._parts.close()
-        await self.migration.close()

@@ -24,6 +24,7 @@ from strew.logs import Logger
 from strew.protocol.publication import Signature, Signatures
 from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Floor
+from strew.store.system.folder_format import require_known_format
 from strew.store.system.posix import full_disk_error, write_whole
 from strew.store.system.private import keep_database_private, make_private_folder
 
@@ -134,6 +135,7 @@ class SignedRecords:
     def __init__(self, folder: Path) -> None:
         """Open the file. Raises DiskError if that fails, and ConfigurationError if the file is from
         a newer version or another program."""
+        require_known_format(folder)
         self._path = folder / SIGNED_FILE
         self._lock = threading.Lock()
         try:

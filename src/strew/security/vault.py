@@ -3,9 +3,6 @@
 `tokens.json` has the keys with which requests are signed. It is replaced atomically and flushed
 before a change is reported, so a used join token stays used after a power loss. `admin.token` has
 the owner's admin token, created at the first start. Both files have mode 0600.
-
-`tokens.json` has the lowest version that earlier releases can read without harm
-(strew.security.access.tokens), or that of a locked folder (strew.security.fleet_state).
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from strew import clocks
-from strew.errors import ConfigurationError, DiskError, StrewError
+from strew.errors import DiskError, StrewError
 from strew.logs import Logger
 from strew.protocol.records import Spent
 from strew.security.access.tokens import (
@@ -35,10 +32,7 @@ from strew.security.access.tokens import (
     pin_of,
 )
 from strew.security.fleet_state import (
-    LOCKED_VERSION,
     TOKENS_FILE,
-    is_locked_by,
-    lock_tokens,
     read_if_there,
 )
 from strew.store.system import reserve
@@ -48,8 +42,8 @@ from strew.store.system.textfile import decode_text
 
 ADMIN_FILE = "admin.token"
 
-FORMAT_VERSION = LOCKED_VERSION
-"""The highest version of `tokens.json` that this release reads."""
+_VERSION = 3
+"""The version of the list of tokens. Readers go by the format of the folder or database."""
 
 _log = Logger(__name__)
 
@@ -61,15 +55,13 @@ class Saved(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tokens: tuple[Record, ...] = ()
 
 
-_version_decoder = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _decoder = msgspec.json.Decoder(Saved)
 
 
 class Vault:
     """The tokens in `folder`. Every change is on disk when its call returns.
 
-    Raises DiskError if the file cannot be read or written; ConfigurationError if it is from a newer
-    version.
+    Raises DiskError if the file cannot be read or written.
     """
 
     def __init__(self, folder: Path, clock: Callable[[], float] = clocks.unix_s) -> None:
@@ -79,8 +71,9 @@ class Vault:
         self._lock = threading.Lock()
         raw = read_if_there(self._path)
         self._tokens = Tokens(() if raw is None else parse_saved(raw, str(self._path)).tokens)
-        self.is_locked = is_locked_by(raw or b"")
-        """Whether the tokens are saved as those of a locked fleet. It never becomes false."""
+        self.is_locked = False
+        """Whether the fleet is known to be locked, which trackers on one database tell each other.
+        It never becomes false."""
         self.owner = ""
         """The id of this process."""
         self._owners_pins: Sequence[bytes] = (b"",)
@@ -227,7 +220,7 @@ class Vault:
     def stamp(self) -> object:
         """A value that changes whenever `keep` may have work, as long as nobody else changes the
         files."""
-        return self.records(), self._version(), self._newly_shown()
+        return self.records(), self._newly_shown()
 
     def keep(self) -> None:
         """Make `tokens.json` and `admin.token` what they must be now. Raises StrewError."""
@@ -239,10 +232,8 @@ class Vault:
                 self._save()
 
     def lock(self) -> None:
-        """Save the tokens as those of a locked fleet. Raises StrewError."""
-        with self._lock:
-            lock_tokens(self._folder)
-            self.is_locked = True
+        """Set `is_locked`. Raises StrewError if the other trackers cannot be told."""
+        self.is_locked = True
 
     def own_admin_token(self) -> None:
         """Make sure that `admin.token` has a valid token, and revoke those that it had before. One
@@ -255,7 +246,7 @@ class Vault:
                 for record in self.records()
                 if record.is_owners
                 and not record.revoked_s
-                and self._is_own(record)
+                and record.owner == self.owner
                 and record.id != (own and own.id)
             ]
             for record in lost:
@@ -277,11 +268,6 @@ class Vault:
             return _token_in(path) or ""
         except OSError as error:
             raise disk_error(error, "read", path) from None
-
-    def _is_own(self, record: Record) -> bool:
-        """Whether an owner's token is of this data folder. Earlier releases did not record that,
-        and shared tokens only through a database."""
-        return record.owner in (self.owner, "")
 
     def _renew_own(self) -> None:
         """Record the token in `admin.token` as that of this process, or replace an invalid one. The
@@ -314,18 +300,13 @@ class Vault:
         self._save()
 
     def _save(self) -> None:
-        """Write the file if it differs. A lock that `keep_state` has noted in it stays."""
-        present = read_if_there(self._path)
-        self.is_locked |= is_locked_by(present or b"")
+        """Write the file if it differs."""
         content = msgspec.json.encode(self._saved())
-        if content != present:
+        if content != read_if_there(self._path):
             _write(self._path, content)
 
     def _saved(self) -> Saved:
-        return Saved(self._version(), tuple(self.records()))
-
-    def _version(self) -> int:
-        return LOCKED_VERSION if self.is_locked else self._tokens.version(self._clock())
+        return Saved(_VERSION, tuple(self.records()))
 
 
 def read_token(path: Path) -> str | None:
@@ -348,17 +329,10 @@ def _token_in(path: Path) -> str | None:
 
 
 def parse_saved(raw: bytes, place: str) -> Saved:
-    """Decode the tokens that are saved at `place`. Raises ConfigurationError if they are of a newer
-    version, and DiskError if they are damaged."""
+    """Decode the tokens that are saved at `place`. Raises DiskError if they are damaged."""
     try:
-        version = msgspec.json.decode(_version_decoder.decode(raw)["version"], type=int)
-        if version > FORMAT_VERSION:
-            raise ConfigurationError(
-                f"{place} has version {version}; this strew reads up to {FORMAT_VERSION}",
-                hint="use the newer version of strew that wrote it",
-            )
         return _decoder.decode(raw)
-    except (msgspec.DecodeError, KeyError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise DiskError(
             f"{place} is damaged: {' '.join(str(error).split())}",
             hint="restore it, or move it away and create new tokens; the old ones become invalid",

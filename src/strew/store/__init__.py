@@ -8,7 +8,6 @@ Each folder or module imports only those above it in this list, also for type na
     ingest      scanning, cutting and hashing what is published
     target      the files at a target and beside it
     index       which artifacts the store has, and which of them are open
-    compat      what released versions left in data folders and beside targets
     install     putting a finished download in its place
     reuse       filling a download with bytes that are on this machine
     cache       artifacts that can be read from their source again

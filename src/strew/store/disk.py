@@ -1,6 +1,7 @@
 """The store: one data folder per node, with an SQLite index.
 
     FOLDER/lock          locked (flock) while a process uses the folder
+    FOLDER/format        the number of its format
     FOLDER/index.sqlite  index of artifacts and chunks
     FOLDER/manifests/    all manifests
     FOLDER/held/ID/      artifacts that are not installed elsewhere
@@ -37,7 +38,6 @@ from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
 from strew.store.chunks.source import PublishedSource, UnhashedFile
 from strew.store.chunks.states import STATES, CopyState
-from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
@@ -55,6 +55,12 @@ from strew.store.reuse.lookup import LocalContent
 from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.reuse.sharing import share_equal_files, share_later, unlink_edited_files
 from strew.store.system import reserve, temporary
+from strew.store.system.folder_format import (
+    FORMAT,
+    bring_up_to_date,
+    format_of,
+    require_known_format,
+)
 from strew.store.system.folders import folder_of, kind_at, remove, remove_resolved, unlocked
 from strew.store.system.footprints import Footprint, Unit, footprint_of, freed_by
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -64,13 +70,13 @@ from strew.store.system.private import (
     keep_private,
     make_private_folder,
     remedy_for,
-    shut_out_others,
 )
 from strew.store.system.room import KeepFree, Room
 from strew.store.target import hidden, parts, repair, shape, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
 from strew.store.target.link_tree import link_verified
+from strew.store.target.long_names import shorten_names_in
 from strew.store.target.mark import Mark, followed, mark_at
 from strew.store.values import (
     ChunkWriter,
@@ -104,10 +110,10 @@ class DiskStore:
         keeps_owners: bool = False,
         keep_free: KeepFree = None,
     ) -> None:
-        """Open the store in a data folder. With `keeps_owners`, installed files get the owners and
-        attributes that were published, which only root may give. `keep_free` is the space that
-        stays free on each disk: a method that would write into it raises NoRoomError, whose
-        `need_bytes` includes that space.
+        """Open the store in a data folder, which is converted if it has an earlier format. With
+        `keeps_owners`, installed files get the owners and attributes that were published, which
+        only root may give. `keep_free` is the space that stays free on each disk: a method that
+        would write into it raises NoRoomError, whose `need_bytes` includes that space.
 
         Raises InUseError if another store has the folder open, and DiskError if the folder cannot
         be used.
@@ -115,14 +121,15 @@ class DiskStore:
         self._keeps_owners = keeps_owners
         self._own_sizes: _OwnSizes | None = None
         self.folder = Path(os.path.realpath(folder))
+        require_known_format(self.folder)
         with _as_folder_errors(self.folder):
             for below in (self.folder, self.folder / "held", self.folder / "manifests"):
                 make_private_folder(below)
             self._lock_fd = _lock_folder(self.folder)
-            shut_out_others(self.folder)
         try:
             with _as_folder_errors(self.folder):
                 reserve.use(self.folder)
+                bring_up_to_date(self.folder)
                 self._catalogue = Catalogue(self.folder, Room(keep_free))
                 self.own_folder = self._catalogue.own_folder
                 """The folder of the store's own artifacts, which may be on another disk."""
@@ -984,7 +991,7 @@ class DiskStore:
         if target.name in ("", ".", ".."):
             raise UsageError(f"not a file or folder name: {str(target)!r}", hint="name one")
         if hidden.is_long(target.name):
-            rename_earlier(parent)
+            shorten_names_in(parent)
         return followed(os.path.join(parent, target.name), is_tree=manifest.is_tree)
 
     def _begin_at(
@@ -1107,6 +1114,19 @@ def in_use(folder: Path) -> InUseError:
         f"data folder {str(folder)!r} is in use by another strew",
         hint="stop that one, or choose another --data folder",
     )
+
+
+def require_current_format(folder: Path) -> None:
+    """Convert a data folder that has an earlier format, for a command that changes it without
+    opening its store. Raises InUseError if a process uses such a folder, and DiskError."""
+    with _as_folder_errors(folder):
+        if format_of(folder) != FORMAT:
+            lock_fd = _lock_folder(folder)
+            try:
+                bring_up_to_date(folder)
+                hand_back(folder)
+            finally:
+                os.close(lock_fd)
 
 
 def _lock_folder(folder: Path) -> int:

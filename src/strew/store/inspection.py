@@ -19,6 +19,7 @@ from strew.store.chunks.placement import Placement
 from strew.store.index import collection
 from strew.store.index.database import STATE_FILE, IndexRow, cache_usage_of, rows_of
 from strew.store.index.manifests import ManifestFiles
+from strew.store.system.folder_format import FORMAT, newer_error, require_known_format, saved_format
 from strew.store.system.pool import FilePool
 from strew.store.system.private import LOCK_FILE
 from strew.store.target import shape
@@ -45,7 +46,8 @@ class Damage(msgspec.Struct, frozen=True):
 
 
 class StoreInspection:
-    """The current content of a store's index; empty if the folder does not exist."""
+    """The current content of a store's index; empty if the folder does not exist. A folder of an
+    earlier format is read as it is. Raises DiskError if it is newer, or cannot be read."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -128,6 +130,7 @@ def inspect(manifest: Manifest, path: Path, on_progress: ProgressCallback | None
 
 
 def _read_index(folder: Path) -> tuple[list[IndexRow], CacheUsage]:
+    require_known_format(folder)
     path = folder / STATE_FILE
     if not path.exists():
         return [], CacheUsage(0, 0)
@@ -135,10 +138,17 @@ def _read_index(folder: Path) -> tuple[list[IndexRow], CacheUsage]:
     try:
         connection = sqlite3.connect(address, uri=True, timeout=_BUSY_TIMEOUT_S)
         try:
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            if version > FORMAT:
+                raise newer_error(path, version)
+            if min(version, saved_format(folder)) < FORMAT:
+                from strew.migrations.databases import view_as_current
+
+                view_as_current(connection)
             return rows_of(connection, folder), cache_usage_of(connection)
         finally:
             connection.close()
-    except sqlite3.Error as error:
+    except (OSError, sqlite3.Error) as error:
         raise DiskError(
             f"cannot read state file {str(path)!r}: {error}",
             hint="check its permissions, or name another folder with --data",

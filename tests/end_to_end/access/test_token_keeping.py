@@ -1,8 +1,6 @@
-"""However a data folder became locked, its tokens have the version that earlier releases refuse
-(tests/upgrade/test_going_back.py). A running process mends its files of tokens and state."""
+"""A running process mends its files of tokens and state, and a data folder remembers its lock."""
 
 import errno
-import json
 import os
 import time
 from pathlib import Path
@@ -10,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from strew.security import fleet_state, trust_file, vault
-from strew.security.fleet_state import LOCKED_VERSION, STATE_FILE, TOKENS_FILE
+from strew.security.fleet_state import STATE_FILE, TOKENS_FILE
 from strew.security.vault import ADMIN_FILE
 from tests.security.certificates.issued import Issuer
 from tests.support.processes import until
@@ -19,15 +17,6 @@ from tests.support.virtual_hosts import Host, started, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
-
-
-def version_of(host: Host) -> int:
-    path = host.data / TOKENS_FILE
-    return int(json.loads(path.read_bytes())["version"]) if path.exists() else 0
-
-
-def is_closed(host: Host) -> bool:
-    return (host.state, version_of(host)) == ("locked", LOCKED_VERSION)
 
 
 def fill_disk(monkeypatch: pytest.MonkeyPatch, host: Host) -> None:
@@ -44,62 +33,51 @@ def fill_disk(monkeypatch: pytest.MonkeyPatch, host: Host) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("Going back does not open the lock")
-def test_every_folder_of_a_locked_fleet_is_closed_and_stays_so(
+@pytest.mark.guard("security hole")
+def test_every_folder_of_a_locked_fleet_is_locked_and_stays_so(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tracker, one, full = started(virtual, "serve")
-    assert [version_of(host) for host in (tracker, one, full)] == [1, 1, 1]
     with monkeypatch.context() as patch:
         fill_disk(patch, full)
         tracker.result("lock")
-        assert is_closed(tracker)
-        until(lambda: is_closed(one) and version_of(full) == LOCKED_VERSION, "the lock", 10)
+        assert tracker.state == "locked"
+        until(lambda: one.state == full.state == "locked", "the lock", 10)
         full.stop()
-    assert full.state == "encrypted"
     full.start()
     joined = Host(virtual, "joined", STREW_JOIN_TOKEN=tracker.token("join")).join()
-    assert is_closed(joined)
-    until(lambda: is_closed(full), "the state to be saved", 5)
+    assert joined.state == "locked"
     assert tracker.push(1).code == 0
     until(lambda: full.has(1), "a node that could not save the tracker's key to trust it")
 
     token = tracker.token("read")
     for name in (STATE_FILE, TOKENS_FILE):
         (tracker.data / name).unlink()
-    until(lambda: is_closed(tracker), "a running tracker to write its files again", 5)
+    until(
+        lambda: tracker.state == "locked" and (tracker.data / TOKENS_FILE).exists(),
+        "a running tracker to write its files again",
+        5,
+    )
     assert token[:16] in (tracker.data / TOKENS_FILE).read_text()
 
     for host in (tracker, one, full, joined):
         host.stop()
-    (one.data / STATE_FILE).unlink()
-    (one.data / "names.json").unlink()  # with the record of the lock
+    (one.data / STATE_FILE).unlink()  # its names have the record of the lock
     one.start()
-    until(lambda: is_closed(one), "a node without its tracker to know of the lock", 5)
+    until(lambda: one.state == "locked", "a node without its tracker to know of the lock", 5)
 
     (tracker.data / TOKENS_FILE).unlink()
-    assert is_closed(tracker.start())
+    assert tracker.start().state == "locked"
     tracker.stop()
     assert "the file of tokens is missing" in tracker.service.stderr.read()
 
 
-@pytest.mark.slow
-@pytest.mark.guard("Going back does not open the lock")
-def test_a_folder_that_the_last_release_has_locked_is_closed_at_the_start(virtual: World) -> None:
-    tracker = Host(virtual, "tracker").start("serve", "--profile=strict")
-    assert is_closed(tracker)
-    tracker.stop()
-    path = tracker.data / TOKENS_FILE
-    path.write_text(json.dumps(json.loads(path.read_bytes()) | {"version": 1}))
-    assert is_closed(tracker.start("serve"))
-
-
-def test_hand_made_certificates_close_no_folder(virtual: World, tmp_path: Path) -> None:
+def test_hand_made_certificates_lock_no_folder(virtual: World, tmp_path: Path) -> None:
     files = Issuer(tmp_path / "ca").files("serve")
     tracker = Host(virtual, "tracker")
     tracker.start("serve", "--profile=strict", f"--tls-ca={files.ca}", *shown(files))
     time.sleep(5)
-    assert (version_of(tracker), tracker.state) == (1, "encrypted")
+    assert not (tracker.data / STATE_FILE).exists()
 
 
 @pytest.mark.slow
@@ -117,10 +95,6 @@ def test_the_owner_gets_a_new_token_without_a_restart_and_a_full_disk_stops_no_s
         new = path.read_text().strip()
         assert works(new) and not works(old)
         return new
-
-    tracker.token("join", "--uses=2", "--for=30s")
-    assert version_of(tracker) == 3
-    until(lambda: version_of(tracker) == 1, "the token to expire", 35)
 
     token = path.read_text().strip()
     path.unlink()

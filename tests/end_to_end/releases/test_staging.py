@@ -58,11 +58,11 @@ def test_the_layout_outlives_a_restart_of_the_tracker(
             stop(node, serve)
         serve.running.stop()
         node.running.stop()
-        if layout is None:  # as an earlier version has saved it
+        if layout is None:  # as for a machine that only gossip has named
             [file] = serve.data.rglob("followers")
             saved = json.loads(file.read_text())
             for follower in saved.values():
-                del follower["layout"], follower["deployment"]
+                del follower["deployment"]
             file.write_text(json.dumps(saved))
         serve.start()
         done = push(fleet, serve, 1, "--stage")

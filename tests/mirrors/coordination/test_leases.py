@@ -12,8 +12,6 @@ from strew.api.formats.mirror_values import (
     FRESH_S,
     CompleteContent,
     ContentState,
-    LeaseReport,
-    LeaseRequest,
     ReadingReport,
     ReadingRequest,
     SourceRecord,
@@ -21,7 +19,6 @@ from strew.api.formats.mirror_values import (
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
 from strew.errors import NotFoundError
-from strew.mirrors.compat.peers import ReleasedLeases
 from strew.mirrors.coordination.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
 from strew.mirrors.coordination.roles import NODE
 from strew.protocol.messages import PeerId
@@ -48,7 +45,6 @@ class Table:
     def __init__(self, *, is_strict: bool = False) -> None:
         self.now = 0.0
         self.leases = Leases(lambda: self.now, is_strict=lambda: is_strict)
-        self.released = ReleasedLeases(lambda: self.now, self.leases, is_strict=lambda: is_strict)
 
     async def ask(self, node: int, act: Any, key: str = KEY, **fields: Any) -> ReadingReport:
         peer = Peer(id_of(node), "10.0.0.1", node)
@@ -57,10 +53,6 @@ class Table:
     async def read(self, node: int, state: ContentState) -> None:
         assert (await self.ask(node, "open")).reads
         await self.ask(node, "read", state=state, held=HELD if state.final else ())
-
-    async def ask_as_released(self, node: int, act: Any, **fields: Any) -> LeaseReport:
-        request = LeaseRequest(key=KEY, node=id_of(node), port=node, act=act, **fields)
-        return await self.released.ask(request, "10.0.0.1", lambda at: at)
 
 
 async def test_one_node_reads_and_learns_of_all_that_wait() -> None:
@@ -186,23 +178,6 @@ async def test_each_node_counts_once_in_a_download() -> None:
         await table.ask(node, "have", held=HELD)
     (download,) = table.leases.downloads.summaries()
     assert (download.state, download.total, download.done) == ("running", 3, 2)
-
-
-async def test_released_nodes_copy_from_newer_ones_and_are_not_believed() -> None:
-    table = Table()
-    await table.read(1, WHOLE)
-    report = await table.ask_as_released(2, "open")
-    assert (report.record, report.source) == (COMPLETE, ("10.0.0.1", 1))
-    table = Table()
-    assert not (await table.ask_as_released(9, "read", record=RECORD)).reads
-    assert (await table.ask_as_released(1, "open")).reads
-    assert (await table.ask_as_released(1, "read", record=RECORD)).reads
-    sources = [(await table.ask_as_released(node, "open")).source for node in (2, 3)]
-    assert [source[1] for source in sources if source] == [1, 2]
-    report = await table.ask_as_released(3, "follow", avoid=(("10.0.0.1", 2),))
-    assert report.source == ("10.0.0.1", 1)
-    await table.ask_as_released(1, "read", record=COMPLETE, is_whole=True)
-    assert (await table.ask(4, "open")).reads
 
 
 async def test_the_lower_time_of_reader_and_asker_says_what_is_up_to_date() -> None:

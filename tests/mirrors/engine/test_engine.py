@@ -97,7 +97,7 @@ async def host(tmp_path: Path) -> AsyncIterator[Host]:
 @asynccontextmanager
 async def engine(host: Host) -> AsyncIterator[Contents]:
     """All contents have ended afterwards, and have released their holds."""
-    contents = Contents(host, ContentReports(host, Leases(host.now)), lambda _: asyncio.sleep(0))
+    contents = Contents(host, ContentReports(host, Leases(host.now)))
     try:
         async with asyncio.timeout(60.0):
             yield contents

@@ -758,7 +758,7 @@ async def test_a_link_stays_a_link(bucket: Bucket) -> None:
     for target in ("../blobs/a", "../blobs/b"):
         put_link(bucket, "new/w", target)
         tree, remote = await bucket.read("/")
-        assert tree == files | {"new/w": target} and not remote.released_mark
+        assert tree == files | {"new/w": target}
         marks.add(remote.mark)
     assert len(marks) == 2
     with pytest.raises(UsageError, match=r"is a link to '\.\./blobs/b'"):

@@ -202,8 +202,6 @@ def test_every_route_for_a_role_has_a_rule_or_is_refused() -> None:
     assert signed_in - RULES.keys() == {
         "gossip",
         "reading",
-        "lease",
-        "copy",
         "import-model",
         "rows",
     }, "these tell members everything"

@@ -304,7 +304,7 @@ async def test_a_certificate_limits_what_any_token_reads(tmp_path: Path) -> None
             about = "{id}" in row.path or "{name:" in row.path
             limited = about and row.op not in ("transfer", "upload", "take")
             is_open = row.admits is Pass.FILES or Role.NODE in row.admits
-            is_refused = row.op in ("gossip", "reading", "lease", "copy", "import-model", "rows")
+            is_refused = row.op in ("gossip", "reading", "import-model", "rows")
             expected = limited or not is_open or is_refused
             assert (await server.status(row, token) == 403) is expected, row.op
 

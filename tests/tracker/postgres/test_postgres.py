@@ -179,8 +179,20 @@ def test_no_message_has_the_password(postgres: Server, tmp_path: Path) -> None:
 def test_tables_of_a_newer_version_are_refused(trackers: Trackers, postgres: Server) -> None:
     trackers.open("one")
     postgres.run("UPDATE strew.state SET version = 99")
-    with pytest.raises(ConfigurationError, match="version 99"):
+    with pytest.raises(ConfigurationError, match="newer strew: it has format 99"):
         trackers.open("two")
+
+
+def test_a_running_tracker_changes_nothing_once_it_has_seen_newer_tables(
+    database_url: str, postgres: Server
+) -> None:
+    with closing(database.Database(database_url)) as shared:
+        shared.check_format()
+        postgres.run("UPDATE strew.state SET version = 99")
+        with pytest.raises(ConfigurationError, match="newer strew"):
+            shared.check_format()
+        with pytest.raises(ConfigurationError, match="newer strew"), shared.transaction():
+            pass
 
 
 def test_a_stored_name_that_breaks_the_rules_of_today_is_left_out(

@@ -95,28 +95,14 @@ def test_names_are_on_disk_without_closing(path: Path) -> None:
     after.close()
 
 
-def test_the_version_before_finds_no_name_where_one_was_taken_back(path: Path) -> None:
-    """It would take the record for a name, and sign it anew. What it gives itself counts here."""
+def test_a_withdrawal_is_saved_in_place_of_its_name(path: Path) -> None:
     filled(path)
     state = SqliteState(path)
     taken = withdrawal_of(publication("app", 8), 8, 1.0)
     state.apply([PutPublication(taken)])
     state.close()
-    database = sqlite3.connect(path)
-    assert database.execute("SELECT * FROM publications").fetchall() == []
-    assert database.execute("SELECT version FROM floor").fetchone() == (taken.version,)
-    database.close()
     state = SqliteState(path)
     assert state.publication("app:v1") == taken and state.publications() == []
-    state.close()
-    again = publication("app", taken.version + 1)
-    database = sqlite3.connect(path)
-    row = (again.reference, again.version, msgspec.json.encode(again))
-    database.execute("INSERT INTO publications VALUES (?, ?, ?)", row)
-    database.commit()
-    database.close()
-    state = SqliteState(path)
-    assert state.publications() == [again]
     state.close()
 
 
@@ -134,7 +120,7 @@ def test_a_newer_file_is_refused(path: Path) -> None:
     with sqlite3.connect(path) as database:
         database.execute("PRAGMA user_version=99")
     database.close()
-    with pytest.raises(ConfigurationError, match="version 99"):
+    with pytest.raises(DiskError, match="format 99"):
         SqliteState(path)
 
 

@@ -1,5 +1,6 @@
 """Which followers are here, away, or expected back after a restart."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,6 @@ from strew.protocol.envelope import envelope_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, Pods, Release
-from strew.tracker.view.follower_file import FILE
 from strew.tracker.view.followers import COMES_BACK_S, PODS_AWAY_S, Followers
 from strew.tracker.view.recent_use import ASKS_AGAIN_S, REPLACED_S
 from tests.discovery.announce.makers import artifact_id, record
@@ -337,8 +337,10 @@ async def test_a_wrong_clock_does_not_decide_who_is_forgotten(
         assert restarted.away_count() == 0
 
 
-def test_followers_that_an_older_version_saved(tmp_path: Path) -> None:
-    (tmp_path / "followers").write_text(f'{{"{record(1).peer.id}": ["app:*"]}}')
+def test_a_saved_follower_without_an_address_is_waited_for_once(tmp_path: Path) -> None:
+    (tmp_path / "followers").write_text(
+        json.dumps({record(1).peer.id: {"host": "", "port": 0, "follows": ["app:*"]}})
+    )
     clock = Clock()
     followers = Followers(tmp_path, clock, steady=clock)
     assert followers.returning_s(["app:1"]) == COMES_BACK_S
@@ -373,27 +375,14 @@ def away_with(number: int, names: int, followers: Followers, clock: Clock) -> No
     followers.on_leave(deployed(number).peer.id, clock.now)
 
 
-async def test_the_file_is_shared_with_released_versions(tmp_path: Path) -> None:
-    """They read and write the layout only."""
-
-    class Released(msgspec.Struct):
-        host: str
-        port: int
-        follows: tuple[str, ...]
-        heard_s: float = 0.0
-        layout: str = ""
-
-    clock, path = Clock(), tmp_path / FILE
+async def test_the_file_has_what_a_machine_has_installed(tmp_path: Path) -> None:
+    clock = Clock()
     away_with(1, 1, followers := Followers(tmp_path, clock, steady=clock), clock)
     await followers.keep(last=True)
     [machine] = Followers(tmp_path, clock, steady=clock).away()
     assert machine.deployment == Deployment(
         layout="releases", releases=deployed(1).deployment.releases
     )
-    saved = msgspec.json.decode(path.read_bytes(), type=dict[str, Released])
-    path.write_bytes(msgspec.json.encode(saved))
-    [machine] = Followers(tmp_path, clock, steady=clock).away()
-    assert machine.deployment == Deployment(layout="releases")
 
 
 async def test_those_that_left_first_lose_their_releases_if_there_are_too_many(

@@ -103,9 +103,9 @@ _log = Logger(__name__)
 class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
     gist of its output. `version`, `published_s` and `name` are those of the record for which it
-    ran; empty if an earlier release saved this. `is_outdated`: another version may have been
-    started since. `previous` is the other version that ran its hook there last. `tag` is the
-    one that the hook got, from the record with the version `tagged`; earlier releases save none."""
+    ran; empty until a record with these files is known. `is_outdated`: another version may have
+    been started since. `previous` is the other version that ran its hook there last. `tag` is the
+    one that the hook got, from the record with the version `tagged`; empty if that is not known."""
 
     artifact: ArtifactText
     problem: str = ""
@@ -310,7 +310,7 @@ class Hooks:
         return True
 
     def _adopt_tag(self, place: str, installed: Installed) -> None:
-        """Count a hook that an earlier release has run for the tag that was in place until now."""
+        """Count a hook whose tag is not known for the tag that was in place until now."""
         ended = self._ended.get(place)
         if ended is not None and not ended.tag and ended.artifact == installed.artifact:
             self._ended[place] = _with_tag(ended, installed)

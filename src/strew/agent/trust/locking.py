@@ -111,7 +111,7 @@ class Locking:
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
             if protection.negotiates:
-                await in_thread(self._vault.lock)  # first, so that earlier releases are refused
+                await in_thread(self._vault.lock)  # first, as a database may be away
             protection.lock(signer)
             await self.tell_of_lock()
         return StateReport(state=protection.state, shut_out=shut_out)

@@ -5,7 +5,7 @@
     volumes/ID/VOLUME@POD    a file for each volume that has taken them, with its `Details`
 
 Only the names must reach the disk. The fingerprint and the details may be missing or cut off: after
-a power loss, on a full disk, or if an earlier version of strew has made the folder.
+a power loss, or on a full disk.
 
 All functions block, and raise DiskError if the disk fails.
 """

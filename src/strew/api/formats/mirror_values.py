@@ -9,14 +9,9 @@ from strew.discovery.announce.protocol import Peer
 from strew.protocol.publication import (
     ArtifactText,
     Count,
-    HostText,
     PeerText,
-    Port,
 )
 
-LeaseAct = Literal["open", "follow", "have", "read", "leave"]
-
-AVOID_MAX = 16
 PART_OF_MAX = 300
 REPLY_BYTES_MAX = 64 << 10
 
@@ -42,7 +37,7 @@ class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     is that of an answer without content, with its `reason`, and with the `reply` itself if programs
     are to get that. `part_of` names the repository or the address for people. `checked_unix_s` is
     when the source last said that this is its content. It is 0 for a content that never changes,
-    and in the records of earlier releases. `ends` has the SHA-256 of the first and of the last
+    and where the time is not recorded. `ends` has the SHA-256 of the first and of the last
     bytes (strew.mirrors.engine.originals.END_BYTES), once the content is complete."""
 
     version: _Version
@@ -161,51 +156,6 @@ class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
     refusal: SourceRecord | None = None
     is_wrong: bool = False
     to_beat_bytes_per_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
-
-
-# --- the same for nodes of release 49a1eb0 -------------------------------------------------------
-
-
-class LeaseRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Body of POST /api/v1/leases. `key` is a digest of the content's address, `node` the caller,
-    reached at `host` (where it was called from, if empty) and `port`.
-
-    `act`: `open` asks for a content that is up to date, `follow` for the one that is known; `have`
-    says that the caller has it, `read` reports what the reader does, `leave` ends its lease.
-    `have_bytes` are at the caller, all of it if `is_whole`; `read_bytes` came from the source since
-    its last report. Nodes in `avoid` did not send it. `of_tracker`: only a tracker is to answer."""
-
-    key: _Key
-    node: PeerText
-    port: Port
-    act: LeaseAct
-    host: HostText = ""
-    have_bytes: Count = 0
-    is_whole: bool = False
-    read_bytes: Count = 0
-    avoid: Annotated[tuple[tuple[HostText, Port], ...], msgspec.Meta(max_length=AVOID_MAX)] = ()
-    record: SourceRecord | None = None
-    of_tracker: bool = False
-
-
-class LeaseReport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`reads`: the caller is to read from the source what it lacks, or, if others have all of it
-    (`is_held`), to ask whether it changed. Else it copies from the node `source`. Another `table`
-    than before does not know what the caller has."""
-
-    table: str = ""
-    reads: bool = False
-    is_held: bool = False
-    record: SourceRecord | None = None
-    source: tuple[HostText, Port] | None = None
-
-
-class CopyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of POST /api/v1/copies: a content from outside, from `offset` on."""
-
-    key: _Key
-    version: _Version
-    offset: Count = 0
 
 
 # --- imports -------------------------------------------------------------------------------------

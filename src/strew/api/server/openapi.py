@@ -16,11 +16,8 @@ import msgspec
 
 from strew import __version__
 from strew.api.formats.mirror_values import (
-    CopyRequest,
     ImportReport,
     ImportRequest,
-    LeaseReport,
-    LeaseRequest,
     ReadingReport,
     ReadingRequest,
 )
@@ -260,14 +257,6 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "Which node reads a content from outside for the fleet, and which nodes have it.",
         ReadingReport,
         ReadingRequest,
-    ),
-    "lease": DescribedOperation(
-        "For nodes of earlier releases: which reads a content, and from which to copy it.",
-        LeaseReport,
-        LeaseRequest,
-    ),
-    "copy": DescribedOperation(
-        "A content from outside, as it arrives at this node.", BYTES, CopyRequest
     ),
     "probe": DescribedOperation(
         "Check whether the caller's port is reachable.", ProbeReport, ProbeRequest

@@ -19,6 +19,7 @@ from strew.settings.config import Configuration, FlagValue, Role, load
 from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration
 from strew.settings.settings import TRACKER_PORT
+from strew.store.system.folder_format import require_known_format
 
 Text = str | None
 Texts = list[str] | None
@@ -416,9 +417,15 @@ def configuration(
 ) -> Configuration:
     """The settings of a command. On a packaged machine it takes those of the service; see
     strew.cli.inputs.packaged, also for `transfers` and `as_running`."""
-    return with_unit(
-        own_configuration(role, *groups), role, transfers=transfers, as_running=as_running
-    )
+    own = own_configuration(role, *groups)
+    return of_known_format(with_unit(own, role, transfers=transfers, as_running=as_running))
+
+
+def of_known_format(found: Configuration) -> Configuration:
+    """The same settings. Raises DiskError if their data folder is from a newer strew."""
+    if found.settings.data is not None:
+        require_known_format(found.settings.data)
+    return found
 
 
 def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:

@@ -7,7 +7,7 @@ user must say which one is meant.
 
 from dataclasses import replace
 
-from strew.cli.inputs.flags import FlagGroup, own_configuration
+from strew.cli.inputs.flags import FlagGroup, of_known_format, own_configuration
 from strew.cli.inputs.packaged import (
     CERTIFICATE_KEYS,
     CLIENT_KEYS,
@@ -31,7 +31,7 @@ def configuration_beside_node(
     running node. A client talks to that node's trackers, unless its `reference` is a link, or a
     process listens at the default address. One that names a tracker takes only the fleet key."""
     own, is_client = own_configuration(role, *groups), role == "client"
-    found = with_unit(own, role, transfers=transfers)
+    found = of_known_format(with_unit(own, role, transfers=transfers))
     if found is not own or own.is_file_named or "://" in (reference or "").removeprefix("oci://"):
         return found
     nodes = _running_nodes(own, is_client=is_client)

@@ -26,7 +26,7 @@ def with_free_folder(found: Configuration) -> Configuration:
         try:
             address = parse_address((usual / ADDRESSES_FILE).read_text("ascii").split("\n")[0])
         except (OSError, ValueError, UsageError):
-            return found  # nobody has listened yet, or a release that records no address
+            return found  # nobody has listened yet
         if address.port == port or not StoreInspection(usual).is_in_use():
             return found
     return replace(found, settings=msgspec.structs.replace(found.settings, data=own))

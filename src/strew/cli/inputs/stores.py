@@ -21,6 +21,7 @@ from strew.security.signed_records import SIGNED_FILE, SignedRecords
 from strew.settings.config import Configuration, Precedence
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection, has_store
+from strew.store.system.folder_format import require_known_format
 from strew.store.system.posix import disk_error
 
 _NAMES = msgspec.json.Decoder(list[Named])
@@ -67,6 +68,8 @@ def folders_meant(found: Configuration) -> list[Path]:
     if problem := unreadable_unit(found):
         raise ConfigurationError(problem, hint="or name a folder with --data")
     if used := list(filter(has_store, with_other_units(found))):
+        for each in used:
+            require_known_format(each)
         return used
     other = next(filter(has_store, default_folders()), None)
     if other is None and not sudo_hint():

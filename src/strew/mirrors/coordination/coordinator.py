@@ -1,7 +1,7 @@
 """Asks the coordinator, the process that decides who reads a content; and answers as it.
 
 Trackers come first, in one order for all nodes. Without one it is the member that has run for the
-longest time: it stays the same when others join. Processes of earlier releases are passed over.
+longest time: it stays the same when others join.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ MEMBERS_ASKED_MAX = 4
 """Members that may fail one after the other before this process decides for itself."""
 
 UNABLE_S = 60.0
-"""A process that is no tracker, or runs an earlier release, is not asked again for this long."""
+"""A process that is no tracker is not asked as one again for this long."""
 
 SILENT_S = 20.0
 """A process that has not answered in time is not asked again for this long. Nor is it asked for

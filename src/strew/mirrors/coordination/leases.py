@@ -219,20 +219,6 @@ class Leases:
         the members that it has told leave too."""
         self._heard_s.pop(node, None)
 
-    def offer(self, key: str, *, is_current: bool) -> tuple[SourceRecord | None, list[Peer]] | None:
-        """A content with the nodes that have it or get it, for a node of release 49a1eb0. No record
-        yet if it is being described; None if it would have to be read."""
-        entry, now = self._entries.get(key), self._now()
-        if entry is None:
-            return None
-        state = self._trusted_state(key)
-        since_s = now - FRESH_S if is_current else -math.inf
-        if state is not None and self._is_available(entry, now, (), None, since_s):
-            peers = self._peers(entry, ())
-            has_bytes = state.provisional is not None and state.final is None
-            return state.record, [peer for peer in peers if peer.complete or has_bytes] or peers[:1]
-        return (None, []) if now < entry.lease_ends_s() else None
-
     def _trusted_state(self, key: str) -> ContentState | None:
         """The state for a node that knows no digests."""
         entry = self._entries.get(key)

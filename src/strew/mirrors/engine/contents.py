@@ -55,18 +55,13 @@ _log = Logger(__name__)
 
 
 class Contents:
-    """Lets all requests for one key share one content. The caller closes it.
+    """Lets all requests for one key share one content. The caller closes it."""
 
-    `before_lookup` is awaited with each key before the store is asked for it."""
-
-    def __init__(
-        self, host: Host, reports: ContentReports, before_lookup: Callable[[str], Awaitable[None]]
-    ) -> None:
+    def __init__(self, host: Host, reports: ContentReports) -> None:
         self.coordinator = reports.coordinator
         self.silent_hosts = host.silent_hosts
         self._host = host
         self._reports = reports
-        self._before_lookup = before_lookup
         self._tasks = Tasks()
         self._running: dict[Content, asyncio.Task[None]] = {}
         self._latest: dict[tuple[str, bool], Content] = {}
@@ -112,7 +107,6 @@ class Contents:
         """The record of a content that this node has or is getting. It starts no download."""
         if (content := self.find(key)) is not None and content.record is not None:
             return content.record
-        await self._before_lookup(key)
         found = await StoredContents(self._host).find(key)
         if found is None:
             return None
@@ -177,7 +171,6 @@ class Contents:
 
     async def _bring(self, intake: Intake, *, earlier: Manifest | None, is_alone: bool) -> None:
         content, original = intake.content, intake.content.original
-        await self._before_lookup(original.key)
         await intake.look_up()
         # other nodes could not tell whether a folder without digests is right
         is_alone |= intake.publishes or not (original.is_streamed or original.digest)

@@ -5,9 +5,6 @@ another one, this node joins the swarm of the content. It asks again only when i
 has all chunks, when none comes, and when one has the seal of a reader that it does not know.
 
 A node uses an outdated version only after it has itself failed to get an answer from the source.
-
-Nodes of release 255167a6 renew a version without such an answer, and its coordinators drop the time
-of the answer. So a node asks the source itself about a version that comes without that time.
 """
 
 from __future__ import annotations
@@ -15,9 +12,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from msgspec import structs
-
-from strew import clocks
 from strew.api.formats.mirror_values import (
     LOST_MAX,
     ContentState,
@@ -93,9 +87,6 @@ class Fetch:
         """The reader, if it has left the swarm."""
         self._trials: dict[PeerId, Trial] = {}
         """The trial against each reader in another site."""
-        self._is_contradicted = False
-        """True if the source has another version than the coordinator names, so the lease is
-        wanted."""
         self.is_reading = False
         """Whether this node reads the source."""
         self.is_unanswered = False
@@ -149,23 +140,13 @@ class Fetch:
                     act, self._named, self.is_unanswered = "follow", report.peers, True
                     await self._follow(report.state, answer)
             elif report.state is not None:
-                state = await self._confirmed(report.state) if act == "open" else report.state
-                if state is not None:
-                    act, self._seen, self._named = "follow", report.revision, report.peers
-                    await self._follow(state, answer)
-                elif self._is_contradicted:  # another node has renewed it again meanwhile
-                    self.is_reading = True
-                    await Reading(intake, None).run()
-                    return
-                else:
-                    self._is_contradicted = True
+                act, self._seen, self._named = "follow", report.revision, report.peers
+                await self._follow(report.state, answer)
 
     async def _ask(self, act: ReadingAct, **fields: Any) -> CoordinatorAnswer:
         content, fresh_s = self._content, self._content.original.fresh_s
         if (state := fields.get("state")) is not None:
             fresh_s = min(fresh_s, fresh_for_s(state.record.headers))
-        elif act == "open" and self._is_contradicted:
-            fresh_s = 0.0
         request = ReadingRequest(
             self._coordinator.me,
             act,
@@ -185,28 +166,6 @@ class Fetch:
         except UnavailableError as error:
             return not is_outage(error)
         return True
-
-    async def _confirmed(self, state: ContentState) -> ContentState | None:
-        """The state, if it may be used as the current one; None if the source has another version
-        or refuses the content."""
-        record, found = state.record, self._intake.found
-        if record.checked_unix_s or not state.is_read:
-            return state
-        if found is not None and self._intake.has_version(record):
-            own = found.content.record
-            fresh_s = min(self._content.original.fresh_s, fresh_for_s(own.headers))
-            if 0 <= clocks.unix_s() - own.checked_unix_s < fresh_s:
-                return state
-        try:
-            current = await self._describe(record, CHECKED_WITHIN_S)
-        except UnavailableError as error:
-            self.is_unanswered = is_outage(error)
-            return state if self.is_unanswered else None
-        if current.version != record.version:
-            return None
-        return structs.replace(
-            state, record=structs.replace(current, checked_unix_s=clocks.unix_s())
-        )
 
     async def _describe(self, earlier: SourceRecord, within_s: float) -> SourceRecord:
         """Ask the source without the lease. Raises what `describe_within` raises."""

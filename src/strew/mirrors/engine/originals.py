@@ -295,8 +295,7 @@ class AtRemote:
 
 
 def _renewed(record: SourceRecord, confirmation: Description) -> SourceRecord:
-    """A record with the lifetime that the source gives it now (RFC 9111, section 4.3.4). Those of
-    earlier releases have none."""
+    """A record with the lifetime that the source gives it now (RFC 9111, section 4.3.4)."""
     renewed: list[str] = [hdrs.CACHE_CONTROL, hdrs.AGE, hdrs.EXPIRES, hdrs.VARY]
     renewed += [CONTENT_BASE] if CONTENT_BASE in record.headers else []
     kept = {name: text for name, text in record.headers.items() if name != hdrs.AGE}

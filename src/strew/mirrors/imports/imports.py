@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -55,10 +54,6 @@ JOBS_MAX = 256
 """Jobs that read at one time."""
 
 CALLERS_MAX = 10_000
-
-FindImported = Callable[[str, Remote, bool], Awaitable[ContentHold | None]]
-"""Holds the artifact that an address has given before, with or without the layout of a hub's cache,
-if the engine does not know of it."""
 
 _log = Logger(__name__)
 
@@ -116,15 +111,9 @@ class Imports:
     """Runs the jobs of one process. The caller closes it."""
 
     def __init__(
-        self,
-        host: Host,
-        sources: Sources,
-        prefetcher: Prefetcher,
-        contents: Contents,
-        find_imported: FindImported,
+        self, host: Host, sources: Sources, prefetcher: Prefetcher, contents: Contents
     ) -> None:
         self._host = host
-        self._find_imported = find_imported
         self._sources = sources
         self._prefetcher = prefetcher
         self._contents = contents
@@ -240,9 +229,7 @@ class Imports:
         self, job: _Job, remote: Remote, holds: contextlib.ExitStack
     ) -> tuple[ArtifactId, bool]:
         """The complete artifact, and whether it had to be read. It is held until `holds` ends."""
-        hold, is_new = await self._find_imported(job.what.address, remote, job.what.hf_cache), False
-        if hold is None:
-            hold, is_new = await self._read(job, remote)
+        hold, is_new = await self._read(job, remote)
         artifact, store = holds.enter_context(hold).artifact, self._host.store
         with contextlib.suppress(StrewError):  # then the next version reads these files again
             await in_thread(remember_files, store, artifact, remote)
@@ -303,7 +290,7 @@ class Imports:
         if isinstance(error, SourceRefused):
             error = error.for_command()
         elif isinstance(error, IntegrityError) and job.what.address.startswith("http"):
-            error = InputChangedError(error.message)  # the released code of a wrong --digest
+            error = InputChangedError(error.message)  # the documented code of a wrong --digest
         hint = error.hint or ""
         if (
             isinstance(error, UnavailableError)

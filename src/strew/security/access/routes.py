@@ -139,8 +139,6 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/transfers", "fetch", NODE),
     Route("POST", f"{_V1}/certificates", "certify", NODE),
     Route("POST", f"{_V1}/readings", "reading", NODE, held=True),
-    Route("POST", f"{_V1}/leases", "lease", NODE, held=True),
-    Route("POST", f"{_V1}/copies", "copy", NODE, held=True),
     Route("POST", f"{_V1}/models", "import-model", NODE, held=True),
     Route("POST", f"{_V1}/probe", "probe", NODE),
     # for publishers

@@ -44,7 +44,7 @@ ID_BYTES = 8
 
 _PUBLISHES = 0x80
 """This bit of an id's first byte is set for the role publish. It grants nothing, and only spares
-other tokens a request. Earlier releases chose it at random."""
+other tokens a request. An id in which it is set may still have another role."""
 
 SECRET_BYTES = 32
 
@@ -149,7 +149,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: TokenName = ""
     """What people call the token, such as its holder. Several tokens may have one name."""
     made_by: Annotated[str, msgspec.Meta(max_length=16)] = ""
-    """The admin token it was made with; empty for the owner's own, and with older releases."""
+    """The admin token it was made with; empty for the owner's own, and if not recorded."""
     expires_s: float = 0.0
     scope: Annotated[str, msgspec.Meta(max_length=SCOPE_CHARS_MAX)] = ""
     """Patterns of the names that it may publish or read."""
@@ -162,12 +162,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When the last machine used the token up."""
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
-    """Whether the token has a pin. Tokens of older releases have none."""
+    """Whether the token has a pin."""
     gets_key: bool = False
-    """Whether its holder may have the fleet key, with which a command exchanges chunks. Whoever
-    made a publish token with an older release did not grant that."""
+    """Whether its holder may have the fleet key, with which a command exchanges chunks."""
     owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """The id of the process that has the token in `admin.token`; empty with older releases."""
+    """The id of the process that has the token in `admin.token`."""
     tracker: bool = False
     """Whether a join token lets in trackers, which get all secrets of the fleet."""
     ephemeral: bool = False
@@ -184,8 +183,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def merged(self, other: Record | None) -> Record:
         """This record, with what another one of its token has besides: that the token has ended or
-        was used since, and the fields that an earlier release has dropped. No field that is set
-        ever returns to its default."""
+        was used since, or has got its owner. No field that is set ever returns to its default."""
         if other is None or other == self or other.verifier != self.verifier:
             return self
         fields = {
@@ -210,41 +208,6 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def ended_s(self, now: float) -> float:
         """When the token became invalid; `now` if it is valid."""
         return self.revoked_s or self.used_s or (self.expires_s if self.expires_s else now)
-
-
-FIELD_VERSIONS: Final[dict[str, int]] = {
-    **dict.fromkeys(("id", "role", "verifier", "made_s", "expires_s", "scope"), 1),
-    **dict.fromkeys(("revoked_s", "used_s", "used_from"), 1),
-    "made_by": 2,
-    **dict.fromkeys(("name", "uses", "joined", "tracker", "ephemeral"), 3),
-    "pinned": 1,
-    "owner": 1,
-    "gets_key": 1,
-    "was_shown": 1,
-}
-"""For each field of Record, the lowest version of the tokens' file whose readers all keep it. A
-release drops the fields that it does not know, and refuses a file of a higher version. strew 0.1.0
-reads version 1, and the builds up to 567ffc8b read version 2.
-
-Every new fleet has `pinned`, `owner` and `gets_key`, and these may be dropped. Without `pinned` a
-token works as before, and only `strew lock` asks to replace it. The next start restores `owner`.
-Without `gets_key` a token allows less, and a push says why. The next request restores
-`was_shown`."""
-
-_LATER_FIELDS: Final = tuple(
-    (field.name, field.default, FIELD_VERSIONS[field.name])
-    for field in msgspec.structs.fields(Record)
-    if FIELD_VERSIONS[field.name] > 1
-)
-
-_NEWEST_VERSION: Final = max(FIELD_VERSIONS.values())
-
-
-def _version_of(record: Record) -> int:
-    """The lowest version whose readers keep and obey all of a record. strew 0.1.0 ignores the scope
-    of a read token."""
-    used = [version for name, unset, version in _LATER_FIELDS if getattr(record, name) != unset]
-    return max([2 if record.role == "read" and record.scope else 1, *used])
 
 
 def quota_used(records: Iterable[Record], now: float) -> int:
@@ -348,19 +311,6 @@ class Tokens:
     def record(self, token_id: str) -> Record | None:
         """The record of a token."""
         return self._records.get(token_id)
-
-    def version(self, now: float) -> int:
-        """The lowest version of the file from which no release drops a field that is in use. In use
-        are the valid tokens, and those that they were made with, which can still revoke them. Other
-        tokens stay invalid without their fields."""
-        version, makers = 1, set()
-        for record in reversed(self.records()):  # a token comes before its maker
-            if record.id in makers or record.state(now) == "live":
-                makers.add(record.made_by)
-                version = max(version, _version_of(record))
-                if version == _NEWEST_VERSION:
-                    break
-        return version
 
     # --- making ----------------------------------------------------------------------------------
 

@@ -52,7 +52,7 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
     is_ephemeral: bool = False
     """Whether the machine is an instance of an image, which is not expected back."""
     renewed_s: int = 0
-    """The unix time of its newest certificate; 0 if a released version has issued that."""
+    """The unix time of its newest certificate; 0 if that is not recorded."""
     revision: int = 0
     """Counts its changes, so that trackers can tell the newer of two entries."""
     use: int = 0
@@ -213,7 +213,7 @@ def _lines_of(holders: Iterable[Holder]) -> bytes:
 
 def _is_newer(holder: Holder, known: Holder | None) -> bool:
     """Whether an entry is newer than the known one. Of two entries with one revision, all trackers
-    choose the same. A released tracker sends entries back without their `use`."""
+    choose the same. One that has its `use` recorded wins."""
 
     def rank(entry: Holder) -> tuple[int, bool, int, bytes]:
         return entry.revision, entry.is_tracker, entry.use, msgspec.json.encode(entry)

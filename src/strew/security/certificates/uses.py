@@ -29,7 +29,7 @@ class TokenUse(msgspec.Struct, frozen=True):
 
 def uses_proved_by(numbers: Iterable[int]) -> int:
     """The fewest uses that explain enrolments with these numbers. Number n proves n - 1 earlier
-    uses, and no machine with n or more is among those. Released versions give the number 0."""
+    uses, and no machine with n or more is among those. The number 0 proves only its own use."""
     uses = 0
     for number in sorted(numbers):
         uses = max(uses + 1, number)

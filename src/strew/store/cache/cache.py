@@ -43,10 +43,6 @@ class Cache:
             spool.write(data)
             return spool.commit()
 
-    def take(self, path: Path, name: str) -> Spool:
-        """Move a file on the store's disk into a spool. Raises DiskError if it cannot be moved."""
-        return Spool(self._catalogue, name, 0o644, taken=path)
-
     def spool(self, name: str, mode: int = 0o644) -> Spool:
         """Begin to add a file of unknown size. Raises DiskError if the file cannot be created."""
         return Spool(self._catalogue, name, mode)

@@ -5,7 +5,6 @@ import itertools
 import os
 import secrets
 from array import array
-from pathlib import Path
 
 from strew.content.chunker import cut, params_for
 from strew.content.digest import digest_of
@@ -29,11 +28,7 @@ class Spool:
     """Collects a file of unknown size for the cache, and must be closed. One thread may write, and
     any may read. All methods raise DiskError if the disk fails or has no room."""
 
-    def __init__(
-        self, catalogue: Catalogue, name: str, mode: int, taken: Path | None = None
-    ) -> None:
-        """Create the spool's file. A file that is `taken` is moved here instead, and counts as
-        written."""
+    def __init__(self, catalogue: Catalogue, name: str, mode: int) -> None:
         self._catalogue = catalogue
         self._name = name
         self._mode = mode
@@ -44,9 +39,6 @@ class Spool:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
         with as_disk_errors("write", self._path):
             collection.make_own_folder(self._path)
-            if taken is not None:
-                os.rename(taken, self._path)
-                flags, self.size_bytes = os.O_RDWR | OPEN_SAFELY, os.lstat(self._path).st_size
             self._file = open(os.open(self._path, flags, 0o600), "rb", buffering=0)  # noqa: SIM115
 
     def write(self, data: bytes | bytearray | memoryview) -> None:

@@ -247,7 +247,7 @@ class Catalogue:
             with as_disk_errors("read", row.root):
                 loans = copy.files.loans = Loans.load(row.root, manifest)
             if loans is not None:  # instead of a comparison with the signature
-                # also chunks that a released version, which knows no loans, has marked as lost
+                # also those that are saved as lost: each is hashed before it is used
                 copy.have.update(loans.chunks)
                 copy.unsure = copy.have.copy()
         with self._lock:

@@ -19,6 +19,7 @@ from strew import clocks
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
+from strew.store.system.folder_format import FORMAT, newer_error
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
 from strew.store.target import hidden
@@ -26,7 +27,6 @@ from strew.store.values import CacheEntry, CacheUsage, Kind, State
 
 STATE_FILE = "index.sqlite"
 CACHE_FOLDER = "cache"
-SCHEMA_VERSION = 1
 _APPLICATION_ID = 0x73747265  # "stre": tells our file from any other SQLite file
 
 _BUSY_TIMEOUT_S = 5.0
@@ -56,6 +56,13 @@ _OLDEST_AT_ONCE = 64
 CACHED_BYTES_MIN = 4096
 """What a cached artifact counts at least: the smallest file takes a block of the disk."""
 
+_UNPROTECTED = "used_unix_s=0 AND (state='partial' OR kind='held') AND NOT (pinned OR kept)"
+
+_COUNT = (
+    "UPDATE cache_usage SET count=count + ({0}), "
+    f"size_bytes=size_bytes + ({{0}}) * max({{1}}.size_bytes, {CACHED_BYTES_MIN})"
+)
+
 _SCHEMA = f"""
 CREATE TABLE artifacts (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -70,9 +77,21 @@ CREATE TABLE artifacts (
     pinned INTEGER NOT NULL,
     added_unix_s REAL NOT NULL,
     signatures BLOB NOT NULL,
-    lost BLOB NOT NULL
+    lost BLOB NOT NULL,
+    kept INTEGER NOT NULL DEFAULT 0,
+    notes TEXT NOT NULL DEFAULT '',
+    kept_name BLOB NOT NULL DEFAULT x'',
+    used_unix_s REAL NOT NULL DEFAULT 0,
+    manifest BLOB NOT NULL DEFAULT x'',
+    held_unix_s REAL NOT NULL DEFAULT 0
 );
 CREATE INDEX artifacts_root ON artifacts (root);
+CREATE INDEX artifacts_unprotected ON artifacts (number) WHERE {_UNPROTECTED};
+CREATE INDEX artifacts_name ON artifacts (name, used_unix_s, added_unix_s);
+CREATE INDEX artifacts_kind ON artifacts (kind, size_bytes);
+CREATE INDEX artifacts_state ON artifacts (state) WHERE state='partial';
+CREATE INDEX artifacts_used ON artifacts (used_unix_s, kind, size_bytes);
+CREATE INDEX artifacts_lost ON artifacts (artifact) WHERE length(lost) > 0;
 CREATE TABLE chunks (
     prefix INTEGER NOT NULL,
     number INTEGER NOT NULL,
@@ -80,43 +99,9 @@ CREATE TABLE chunks (
     PRIMARY KEY (prefix, number, chunk)
 ) WITHOUT ROWID;
 CREATE INDEX chunks_number ON chunks (number);
-PRAGMA user_version = {SCHEMA_VERSION};
-PRAGMA application_id = {_APPLICATION_ID};
-"""
-
-_LATER_COLUMNS = {
-    "kept": "INTEGER NOT NULL DEFAULT 0",
-    "notes": "TEXT NOT NULL DEFAULT ''",
-    "kept_name": "BLOB NOT NULL DEFAULT x''",
-    "used_unix_s": "REAL NOT NULL DEFAULT 0",
-    "manifest": "BLOB NOT NULL DEFAULT x''",
-    "held_unix_s": "REAL NOT NULL DEFAULT 0",
-}
-"""Columns added since the first release, which can still open the file and add rows. `used_unix_s`
-and `manifest` are set for cached artifacts only. Versions without these columns do not find the
-files of such artifacts, and forget them."""
-
-_LATER_TABLE = """CREATE TABLE IF NOT EXISTS mounts (
+CREATE TABLE mounts (
     folder BLOB PRIMARY KEY, point BLOB NOT NULL, source BLOB NOT NULL
-) WITHOUT ROWID"""
-
-_UNPROTECTED = "used_unix_s=0 AND (state='partial' OR kind='held') AND NOT (pinned OR kept)"
-
-_LATER_INDEXES = (
-    f"CREATE INDEX IF NOT EXISTS artifacts_unprotected ON artifacts (number) WHERE {_UNPROTECTED}",
-    "CREATE INDEX IF NOT EXISTS artifacts_name ON artifacts (name, used_unix_s, added_unix_s)",
-    "CREATE INDEX IF NOT EXISTS artifacts_kind ON artifacts (kind, size_bytes)",
-    "CREATE INDEX IF NOT EXISTS artifacts_state ON artifacts (state) WHERE state='partial'",
-    "CREATE INDEX IF NOT EXISTS artifacts_used ON artifacts (used_unix_s, kind, size_bytes)",
-    "CREATE INDEX IF NOT EXISTS artifacts_lost ON artifacts (artifact) WHERE length(lost) > 0",
-)
-
-_COUNT = (
-    "UPDATE cache_usage SET count=count + ({0}), "
-    f"size_bytes=size_bytes + ({{0}}) * max({{1}}.size_bytes, {CACHED_BYTES_MIN})"
-)
-
-_CACHE_SCHEMA = f"""
+) WITHOUT ROWID;
 CREATE TABLE keys (key TEXT PRIMARY KEY, artifact TEXT NOT NULL, record BLOB NOT NULL);
 CREATE INDEX keys_artifact ON keys (artifact);
 CREATE TABLE cache_usage AS SELECT 0 AS count, 0 AS size_bytes;
@@ -131,9 +116,11 @@ CREATE TRIGGER artifact_deleted AFTER DELETE ON artifacts BEGIN
     DELETE FROM keys WHERE artifact=old.artifact;
     {_COUNT.format("-1", "old")} WHERE old.used_unix_s > 0;
 END;
+PRAGMA user_version = {FORMAT};
+PRAGMA application_id = {_APPLICATION_ID};
 """
-"""The tables of the cache. Triggers keep keys and sums right also while a released version uses the
-file."""
+"""`used_unix_s` and `manifest` are set for cached artifacts only. Triggers keep the keys and the
+sums of the cache right. A change needs a step in strew.migrations."""
 
 _NOT_CACHED = "used_unix_s=0"
 _USE_TIME_MIN_S = 1.0
@@ -553,11 +540,8 @@ class Index:
 
     def _prepare(self) -> None:
         version = self._db.execute("PRAGMA user_version").fetchone()[0]
-        if version > SCHEMA_VERSION:
-            raise DiskError(
-                f"state file {str(self._path)!r} is from a newer strew (format {version})",
-                hint="update strew, or use another --data folder",
-            )
+        if version > FORMAT:
+            raise newer_error(self._path, version)
         self._db.execute("PRAGMA journal_mode=WAL")
         self._db.execute("PRAGMA synchronous=NORMAL")
         self._db.execute(f"PRAGMA cache_size=-{_CACHE_KIB}")
@@ -575,15 +559,6 @@ class Index:
         problem = self._db.execute("PRAGMA quick_check(artifacts)").fetchone()[0]
         if problem != "ok":
             raise sqlite3.DatabaseError(problem)
-        columns = _column_names(self._db)
-        for name, kind in _LATER_COLUMNS.items():
-            if name not in columns:
-                self._db.execute(f"ALTER TABLE artifacts ADD COLUMN {name} {kind}")
-        self._db.execute(_LATER_TABLE)
-        for index in _LATER_INDEXES:
-            self._db.execute(index)
-        if not self._db.execute("SELECT 1 FROM sqlite_master WHERE name='keys'").fetchone():
-            self._db.executescript(f"BEGIN;{_CACHE_SCHEMA}COMMIT;")
 
     def _run(
         self, statement: str, values: Sequence[object] = (), *, is_flushed: bool = False
@@ -662,25 +637,15 @@ def _use_time() -> float:
 def cache_usage_of(connection: sqlite3.Connection) -> CacheUsage:
     """`Index.cache_usage` from an index that was opened read-only. Raises sqlite3.Error if the
     index cannot be read."""
-    if not connection.execute("SELECT 1 FROM sqlite_master WHERE name='keys'").fetchone():
-        return CacheUsage(0, 0)
     return CacheUsage(*connection.execute("SELECT count, size_bytes FROM cache_usage").fetchone())
 
 
 def rows_of(connection: sqlite3.Connection, folder: Path) -> list[IndexRow]:
     """`Index.all` from an index that was opened read-only. Raises sqlite3.Error if the index cannot
     be read."""
-    names = _column_names(connection)
-    columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
-    columns = _ROW if "held_unix_s" in names else columns
-    condition = f"WHERE {_NOT_CACHED}" if "used_unix_s" in names else ""
-    query = f"SELECT {columns} FROM artifacts {condition} ORDER BY added_unix_s, number"
+    query = f"SELECT {_ROW} FROM artifacts WHERE {_NOT_CACHED} ORDER BY added_unix_s, number"
     own_folder = str(own_folder_in(folder))
     return [_row(row, own_folder) for row in connection.execute(query)]
-
-
-def _column_names(connection: sqlite3.Connection) -> set[str]:
-    return {column[1] for column in connection.execute("PRAGMA table_info(artifacts)")}
 
 
 def prefix_of(digest: bytes) -> int:
@@ -690,7 +655,7 @@ def prefix_of(digest: bytes) -> int:
 
 def _row(values: tuple, own_folder: str) -> IndexRow:  # type: ignore[type-arg]
     artifact, root = ArtifactId(values[0]), os.fsdecode(values[7])
-    used_unix_s = values[12] if len(values) > 12 else 0.0
+    used_unix_s = values[12]
     if used_unix_s:
         root = cache_root(own_folder, artifact)
     elif values[6] == "held":
@@ -706,8 +671,8 @@ def _row(values: tuple, own_folder: str) -> IndexRow:  # type: ignore[type-arg]
         root=root,
         pinned=bool(values[8]),
         added_unix_s=values[9],
-        kept=len(values) > 10 and bool(values[10]),
-        kept_name=os.fsdecode(values[11]) if len(values) > 11 else "",
+        kept=bool(values[10]),
+        kept_name=os.fsdecode(values[11]),
         used_unix_s=used_unix_s,
-        held_unix_s=values[13] if len(values) > 13 else 0.0,
+        held_unix_s=values[13],
     )

@@ -6,14 +6,11 @@ import contextlib
 import os
 from array import array
 from collections import defaultdict
-from functools import cache
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
 from strew.logs import Logger
 from strew.store.chunks.placement import Placement
-from strew.store.compat.earlier_names import name_today, rename_earlier
-from strew.store.compat.unnamed_versions import find_without_name
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
@@ -41,7 +38,6 @@ def recover(catalogue: Catalogue) -> None:
     for folder in catalogue.index.output_folders():
         restore_old(folder, targets[folder], ended)
         catalogue.leftovers.cleaned.add(folder)
-    find_without_name(catalogue)
     clean_up(catalogue)
 
 
@@ -109,15 +105,9 @@ def _delete_replaced(catalogue: Catalogue) -> set[str]:
 def _resolve_roots(catalogue: Catalogue) -> None:
     """Resolve symbolic links that an administrator created since the last run, for example after
     moving a folder. While a process runs, links on the way to its files are not followed."""
-    rename_once = cache(rename_earlier)
     for row in catalogue.index.all():
         parent, name = os.path.split(row.root)
-        parent = os.path.realpath(parent)
-        if hidden.is_long(name):
-            rename_once(parent)
-        if hidden.is_old(name) and not os.path.lexists(os.path.join(parent, name)):
-            name = name_today(name)
-        root = os.path.join(parent, name)
+        root = os.path.join(os.path.realpath(parent), name)
         if root != row.root:
             catalogue.index.set_root(row.artifact, root)
 
@@ -150,8 +140,6 @@ def _find_own(catalogue: Catalogue) -> None:
 
 def _enter_own(catalogue: Catalogue, manifest: Manifest, row: IndexRow | None) -> None:
     root = catalogue.own_root(manifest.id, manifest.name)
-    if hidden.is_long(manifest.name):
-        rename_earlier(os.path.dirname(root))
     if kind_at(root) == ("dir" if manifest.is_tree else "file"):
         placement = Placement(catalogue.pool, root, manifest.is_tree)
         unsigned = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))

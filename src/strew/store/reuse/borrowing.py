@@ -3,11 +3,7 @@
 They are hashed where an earlier version has them, and read from there (`loans`). So an origin does
 not write gigabytes between the upload of a few changed chunks and the publication. The space is
 reserved from the start, and the chunks are copied in the background after `COPY_AFTER_S`, when the
-store is closed, or after the next start.
-
-Meanwhile the index has no valid signature of the file. A released version, which knows no loans,
-therefore hashes it, and repairs it as any damaged file; if it cannot, the loans are still valid
-after the next upgrade."""
+store is closed, or after the next start. Meanwhile the index has no valid signature of the file."""
 
 import contextlib
 import os

@@ -18,15 +18,6 @@ LOCK_FILE: Final = "lock"
 
 OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
-ONCE_OPEN: Final = (
-    *("index.sqlite", "signed.sqlite", "tracker.sqlite", "recordings", "trust.json", "names.json"),
-    *("node.id", "incarnation", "joined", "versions.json"),
-)
-"""Files that earlier versions created with the default umask. Others in the folder may belong to
-the user."""
-
-_BESIDE_DATABASE = ("", "-wal", "-shm")
-
 _NO_MODES = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EROFS)
 """Errors of chmod(2) and chown(2) on file systems without permissions (FAT, SMB)."""
 
@@ -94,13 +85,6 @@ def make_private_folder(path: Path) -> None:
         owner = os.stat(above)
         if os.geteuid() == 0 and owner.st_uid != 0:
             _give(path, owner.st_uid, owner.st_gid)
-
-
-def shut_out_others(folder: Path) -> None:
-    """Remove the permissions for other users that earlier versions left in a data folder. Errors
-    are ignored."""
-    for name in (name + end for name in ONCE_OPEN for end in _BESIDE_DATABASE):
-        make_private(folder / name)
 
 
 def make_private(path: Path) -> bool:

@@ -136,7 +136,7 @@ def free_aside(folder_fd: int, name: str) -> str:
 
 
 def is_aside(name: str, target_name: str) -> bool:
-    """Whether something may have been moved aside from a target, by this or a released version."""
+    """Whether something may have been moved aside from a target, wherever its name was cut."""
     start = name.rpartition(ASIDE)[0]
     return bool(start) and os.fsencode(target_name).startswith(os.fsencode(start))
 

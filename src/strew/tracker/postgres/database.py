@@ -1,6 +1,6 @@
 """The PostgreSQL database that several trackers share: connections, tables, errors.
 
-Its tables are in the schema `strew`, which the first tracker makes and a newer one extends. The
+Its tables are in the schema `strew`, which the first tracker makes and a newer one converts. The
 driver is an extra; this module is imported only if a database is configured.
 """
 
@@ -30,9 +30,8 @@ Cursor = Any
 Work = Generator[Any, Any, Any]
 """What psycopg does on a connection: gives what it waits for, and takes whether that is ready."""
 
-SCHEMA_VERSION: Final = 2
-"""Version 2 has the tables of version 1. It keeps earlier releases from starting on a database
-whose tokens they must not read (strew.tracker.postgres.shared_files)."""
+FORMAT: Final = 3
+"""The format of the tables and their rows: the last step in strew.migrations.postgres."""
 
 CHANNEL: Final = "strew"
 """The channel of LISTEN and NOTIFY."""
@@ -69,8 +68,7 @@ _DEFAULTS: Final = {
     "application_name": "strew",
 }
 
-_TABLES: Final = (
-    """
+_TABLES: Final = f"""
     CREATE TABLE strew.state (
         one boolean PRIMARY KEY DEFAULT true CHECK (one),
         version integer NOT NULL,
@@ -120,9 +118,8 @@ _TABLES: Final = (
         record bytea
     );
     CREATE INDEX ON strew.nodes (tracker, change);
-    INSERT INTO strew.state (version) VALUES (1);
-    """,
-)
+    INSERT INTO strew.state (version) VALUES ({FORMAT});
+"""
 """What leads from each version of the tables to the next."""
 
 _log = Logger(__name__)
@@ -245,6 +242,13 @@ class Database:
                     self.connection_lock.failed = (clocks.monotonic_s(), failure)
                 raise failure from None
 
+    def check_format(self) -> None:
+        """Look at the format again, because a newer tracker may have converted the tables, or an
+        older backup may have been restored. Newer tables make all later transactions fail too."""
+        with self.transaction() as cursor:
+            self._prepared = False
+            self._prepared = _format_in(cursor) == FORMAT
+
     def close(self) -> None:
         """Close the connection; the next transaction opens another."""
         with self.connection_lock.last():
@@ -333,25 +337,32 @@ def _prepare(cursor: Cursor) -> None:
         if cursor.fetchone()[0]:
             cursor.execute("CREATE SCHEMA strew")
         cursor.execute("SELECT to_regclass('strew.state') IS NOT NULL")
-        version = 0
-        if cursor.fetchone()[0]:
-            cursor.execute("SELECT version FROM strew.state")
-            version = cursor.fetchone()[0]
-        if version > SCHEMA_VERSION:
-            raise ConfigurationError(
-                f"the database has tables of version {version}; this strew knows {SCHEMA_VERSION}",
-                hint="use the newer strew that made them",
-            )
-        for number, statements in enumerate(_TABLES[version:], version + 1):
-            cursor.execute(statements)
-            cursor.execute("UPDATE strew.state SET version = %s", (number,))
-            _log.info("database prepared", version=number)
+        if not cursor.fetchone()[0]:
+            cursor.execute(_TABLES)
+            _log.info("database prepared", version=FORMAT)
+        elif (found := _format_in(cursor)) < FORMAT:
+            from strew.migrations.postgres import migrate
+
+            migrate(cursor, found)
     except psycopg.errors.InsufficientPrivilege as error:
         user = cursor.connection.info.user
         raise ConfigurationError(
-            f"the database does not let user {user!r} make the tables of strew: {error}",
+            f"the database does not let user {user!r} make or change the tables of strew: {error}",
             hint=f'its owner can allow that: CREATE SCHEMA strew AUTHORIZATION "{user}"',
         ) from None
+
+
+def _format_in(cursor: Cursor) -> int:
+    """The format of the tables. Raises ConfigurationError if they are of a newer strew."""
+    cursor.execute("SELECT version FROM strew.state")
+    found: int = cursor.fetchone()[0]
+    if found > FORMAT:
+        raise ConfigurationError(
+            f"the database is from a newer strew: it has format {found}, "
+            f"and this one reads {FORMAT}",
+            hint="upgrade this tracker",
+        )
+    return found
 
 
 def notify(cursor: Cursor, what: str) -> None:

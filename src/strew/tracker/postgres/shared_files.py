@@ -28,13 +28,13 @@ from strew.security.certificates.holders import (
     Holder,
     holder_decoder,
 )
-from strew.security.fleet_state import LOCKED_VERSION, STATE_FILE, TOKENS_FILE
-from strew.security.vault import Saved, Vault, parse_saved
+from strew.security.fleet_state import STATE_FILE, TOKENS_FILE
+from strew.security.vault import Vault, parse_saved
 from strew.settings.config import AUTHORITY_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import MACHINES_MAX, Recording, decode_recording, encode_recording
-from strew.tracker.postgres.database import RUNNING, SCHEMA_VERSION, Cursor, Database, notify
+from strew.tracker.postgres.database import RUNNING, Cursor, Database, notify
 from strew.tracker.recordings.recording_files import (
     ALL_BYTES_MAX,
     FILES_MAX,
@@ -48,9 +48,6 @@ RECORDINGS: Final = "recordings"
 
 FLEET: Final = "fleet"
 """The row with the fingerprint of the fleet key."""
-
-RELEASED_VERSION: Final = 2
-"""The highest version of the tokens that earlier releases can read."""
 
 AUDIT_LINES_MAX: Final = 1_000_000
 """Lines of the audit log in the database, some 200 MB; the oldest are deleted."""
@@ -77,16 +74,14 @@ def store_file(cursor: Cursor, name: str, content: bytes) -> None:
     )
 
 
-def store_tokens(cursor: Cursor, saved: Saved) -> None:
-    """Replace the tokens. Earlier releases ignore their version in a database, and check only that
-    of the tables, which therefore follows it. A lock also gets a row of its own, because such a
-    tracker may still be running, and writes the tokens with its own version."""
-    store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
-    if saved.version == LOCKED_VERSION:
-        store_file(cursor, STATE_FILE, b"locked")
-    is_closed = saved.version > RELEASED_VERSION or stored_file(cursor, STATE_FILE) is not None
-    before, version = (1, SCHEMA_VERSION) if is_closed else (SCHEMA_VERSION, 1)
-    cursor.execute("UPDATE strew.state SET version = %s WHERE version = %s", (version, before))
+def is_locked(cursor: Cursor) -> bool:
+    """Whether the fleet of the database is locked."""
+    return stored_file(cursor, STATE_FILE) is not None
+
+
+def store_lock(cursor: Cursor) -> None:
+    """Record that the fleet is locked, so that a new tracker is locked from its start."""
+    store_file(cursor, STATE_FILE, b"locked")
 
 
 @contextmanager
@@ -176,8 +171,8 @@ class SharedVault(Vault):
         super().__init__(folder)
         self._database = database
         self._ended: list[str] = []
-        self._stored: Saved | None = None
-        """What the database had when it last answered."""
+        self._stored: tuple[tuple[Record, ...], bool] | None = None
+        """The tokens that the database had when it last answered, and whether it had the lock."""
         try:
             self.refresh()
         except DatabaseAwayError as error:
@@ -197,27 +192,21 @@ class SharedVault(Vault):
         return ended
 
     def stamp(self) -> object:
-        return super().stamp(), self._stored
+        return super().stamp(), self.is_locked, self._stored
 
     def keep(self) -> None:
         try:
-            if self._saved() != self._stored:
+            if (tuple(self.records()), self.is_locked) != self._stored:
                 with self._changing():
                     pass
         finally:
             super().keep()
 
     def lock(self) -> None:
-        with changing_files(self._database) as cursor, super()._changing():
-            self._take(cursor)
-            store_tokens(cursor, Saved(LOCKED_VERSION, tuple(self.records())))
+        with changing_files(self._database) as cursor:
+            store_lock(cursor)
             notify(cursor, TOKENS)
         super().lock()
-
-    def _is_own(self, record: Record) -> bool:
-        """Whether a token belongs to this tracker. A token without an owner may be that of a
-        tracker of an earlier release."""
-        return bool(record.owner) and record.owner == self.owner
 
     def _save_change(self) -> None:
         with suppress(DiskError):  # `keep` tries again, and reports it
@@ -225,13 +214,15 @@ class SharedVault(Vault):
 
     def _take(self, cursor: Cursor) -> bool:
         """Take over the tokens of the database. Returns whether it has lost something: it was a
-        replica that was behind, or an earlier release has written it."""
+        replica that was behind."""
         content = stored_file(cursor, TOKENS_FILE)
-        self.is_locked |= stored_file(cursor, STATE_FILE) is not None
-        self._stored = parse_saved(content, "the database's list of tokens") if content else None
-        if self._stored is None:
+        has_lock = is_locked(cursor)
+        self.is_locked |= has_lock
+        if not content:
+            self._stored = None
             return False
-        in_database = self._stored.tokens
+        in_database = parse_saved(content, "the database's list of tokens").tokens
+        self._stored = in_database, has_lock
         known = {record.id: record for record in self._tokens.records()}
         records = tuple(token.merged(known.get(token.id)) for token in in_database)
         self._ended += [
@@ -246,10 +237,12 @@ class SharedVault(Vault):
             with super()._changing():
                 self._take(cursor)
                 yield
-            saved = self._saved()
-            store_tokens(cursor, saved)
+            saved, has_lock = self._saved(), self.is_locked
+            store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
+            if has_lock:
+                store_lock(cursor)
             notify(cursor, TOKENS)
-        self._stored = saved
+        self._stored = saved.tokens, has_lock
 
 
 def _was_revoked(known: dict[str, Record], record: Record) -> bool:

@@ -16,8 +16,9 @@ from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import (
     FLEET,
     changing_files,
+    is_locked,
     store_file,
-    store_tokens,
+    store_lock,
     stored_file,
     write_audit,
     write_recording,
@@ -61,9 +62,16 @@ class DatabaseLocation:
                 store_file(cursor, FLEET, mark)
             for name, content in files.items():
                 if name == TOKENS_FILE:
-                    store_tokens(cursor, parse_saved(content, name))
-                else:
-                    store_file(cursor, name, content)
+                    parse_saved(content, name)  # damaged tokens would stop all trackers
+                store_file(cursor, name, content)
+
+    def is_locked(self) -> bool:
+        with self._database.transaction() as cursor:
+            return is_locked(cursor)
+
+    def lock(self) -> None:
+        with changing_files(self._database) as cursor:
+            store_lock(cursor)
 
     def recordings(self) -> Iterator[Recording]:
         with self._database.transaction() as cursor:

@@ -186,7 +186,8 @@ class DatabaseSync:
 
     def live(self, address: Address) -> bool:
         """Say that this tracker lives, at this address. Returns whether the others thought that it
-        was dead. Blocks; DatabaseAwayError."""
+        was dead. Blocks; DatabaseAwayError, or ConfigurationError once the database is newer."""
+        self._database.check_format()
         with self._database.transaction() as cursor:
             cursor.execute("SET LOCAL synchronous_commit = off")
             cursor.execute(

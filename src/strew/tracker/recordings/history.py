@@ -11,7 +11,6 @@ from strew.discovery.announce.patterns import name_of
 from strew.errors import StrewError
 from strew.protocol.name_index import NameIndex
 from strew.telemetry.board import Board
-from strew.telemetry.bound import ratio_of
 from strew.telemetry.recording import Recording
 from strew.telemetry.steps import Steps
 from strew.telemetry.view import TRANSFERS_MAX, Previous, TransferSummary
@@ -145,7 +144,7 @@ def _recorded(kept: Summary) -> TransferSummary:
         seconds_median=kept.seconds_median,
         line_seconds=kept.line_seconds,
         bound_seconds=kept.bound_seconds,
-        ratio_to_bound=_ratio(kept),
+        ratio_to_bound=kept.ratio_to_bound,
         origin_sent_ratio=kept.origin_sent_ratio or None,
         recorded=True,
     )
@@ -163,17 +162,10 @@ def _joined(on_board: TransferSummary, kept: Summary) -> TransferSummary:
         seconds_median=kept.seconds_median,
         line_seconds=kept.line_seconds,
         bound_seconds=kept.bound_seconds,
-        ratio_to_bound=_ratio(kept),
+        ratio_to_bound=kept.ratio_to_bound,
         origin_sent_ratio=kept.origin_sent_ratio or None,
         recorded=True,
     )
-
-
-def _ratio(kept: Summary) -> float | None:
-    """The ratio of a recorded transfer's time to its bound, or None. Recordings of version 0.1.0
-    have ratios that say nothing."""
-    ratio = ratio_of(kept.seconds_last, kept.bound_seconds)
-    return None if kept.ratio_to_bound is None else ratio
 
 
 def _is_alike(one_bytes: int, other_bytes: int) -> bool:

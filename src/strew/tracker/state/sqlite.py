@@ -19,13 +19,13 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
 from strew.store.system import reserve
+from strew.store.system.folder_format import FORMAT, newer_error
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
 from strew.tracker.state.state import MemoryState, Positioned
 
 _log = Logger(__name__)
 
-SCHEMA_VERSION = 1
 APPLICATION_ID: Final = 0x73747277
 """Written into the file's header, so that no other program's database is taken for ours."""
 
@@ -42,40 +42,23 @@ CREATE TABLE manifests (
     added_s REAL NOT NULL,
     raw BLOB NOT NULL
 );
-CREATE TABLE publications (
+CREATE TABLE names (
     reference TEXT PRIMARY KEY,
-    version INTEGER NOT NULL UNIQUE,
+    position INTEGER NOT NULL,
     message BLOB NOT NULL
 );
 CREATE TABLE floor (version INTEGER NOT NULL);
 INSERT INTO floor VALUES (0);
 """
-
-_APART = """
-CREATE TABLE IF NOT EXISTS taken_back (
-    reference TEXT PRIMARY KEY,
-    version INTEGER NOT NULL,
-    message BLOB NOT NULL
-);
-CREATE TABLE IF NOT EXISTS taken_over (
-    reference TEXT PRIMARY KEY,
-    version INTEGER NOT NULL,
-    message BLOB NOT NULL
-)
-"""
-"""The tables for names that were taken back or taken over. Version 0.1, which can open the file,
-does not look here. It would take names that were taken back for names, and expects each position
-(the column `version`) to be the version of the name, which it is not if the name was taken over
-from another tracker."""
-
-_NAMES = ("publications", "taken_back", "taken_over")
+"""A position is the version of the name, unless that was taken over from another tracker. A change
+needs a step in strew.migrations."""
 
 
 class SqliteState(MemoryState):
     """MemoryState that writes its catalogue through to `path` and begins with what is there.
 
-    Raises DiskError if the file cannot be opened or is damaged, or if another tracker has it;
-    ConfigurationError if a newer strew or another program wrote it.
+    Raises DiskError if the file cannot be opened or is damaged, if another tracker has it, or if a
+    newer strew wrote it; ConfigurationError if another program wrote it.
     """
 
     def __init__(self, path: Path) -> None:
@@ -135,16 +118,12 @@ class SqliteState(MemoryState):
         self._write([("INSERT INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", row)])
 
     def _keep_publications(self, positioned: list[Positioned], gone: list[Publication]) -> None:
-        statements: list[tuple[str, tuple[object, ...]]] = []
-        for p in (*gone, *(publication for _, publication in positioned)):
-            statements += [
-                (f"DELETE FROM {table} WHERE reference = ?", (p.reference,)) for table in _NAMES
-            ]
+        statements: list[tuple[str, tuple[object, ...]]] = [
+            ("DELETE FROM names WHERE reference = ?", (p.reference,)) for p in gone
+        ]
         for position, p in positioned:
-            table = "publications" if position == p.version else "taken_over"
-            table = "taken_back" if is_withdrawn(p) else table
             row = (p.reference, position, msgspec.json.encode(p))
-            statements.append((f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)", row))
+            statements.append(("INSERT OR REPLACE INTO names VALUES (?, ?, ?)", row))
         floor = max((position for position, _ in positioned), default=self._last_version)
         statements.append(("UPDATE floor SET version = ?", (floor,)))
         try:
@@ -189,18 +168,13 @@ class SqliteState(MemoryState):
             for statement in filter(str.strip, _SCHEMA.split(";")):
                 run(statement)
             run(f"PRAGMA application_id={APPLICATION_ID}")
-            run(f"PRAGMA user_version={SCHEMA_VERSION}")
+            run(f"PRAGMA user_version={FORMAT}")
         elif application != APPLICATION_ID:
             raise ConfigurationError(
                 f"{self._path} is not a tracker's state file", hint="name another --data folder"
             )
-        elif version > SCHEMA_VERSION:
-            raise ConfigurationError(
-                f"{self._path} has state version {version}; this strew knows {SCHEMA_VERSION}",
-                hint="use the newer strew that wrote it",
-            )
-        for statement in _APART.split(";"):
-            run(statement)
+        elif version > FORMAT:
+            raise newer_error(self._path, version)
         run("COMMIT")
 
     def _load(self) -> None:
@@ -212,11 +186,11 @@ class SqliteState(MemoryState):
             self._facts[artifact] = ArtifactFacts(
                 artifact, name, bool(is_tree), size_bytes, chunk_count, manifest_bytes, added_s
             )
-        names = " UNION ALL ".join(f"SELECT message, version FROM {table}" for table in _NAMES)
-        for message, position in self._database.execute(f"{names} ORDER BY version"):
+        names = "SELECT message, position FROM names ORDER BY position"
+        for message, position in self._database.execute(names):
             try:
                 self._name(position, msgspec.json.decode(message, type=Publication))
-            except msgspec.ValidationError as error:  # of a version that took other names
+            except msgspec.ValidationError as error:
                 _log.warning(
                     "ignoring an invalid stored name", file=str(self._path), reason=str(error)
                 )

@@ -23,8 +23,7 @@ RELEASES_KEPT_MAX: Final = 50_000
 forgotten first for machines that are here and will report it again, then for those that left
 first."""
 
-Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
-"""The saved machines, by peer id. Up to version 0.1 a machine had its patterns only."""
+Saved = dict[PeerId, KnownFollower]
 
 
 class FollowerFile:
@@ -34,12 +33,9 @@ class FollowerFile:
         self._file: NeededFile[Saved] = NeededFile(folder / FILE if folder else None, Saved)
         self._saved_s = now
 
-    def load(self) -> dict[PeerId, KnownFollower]:
-        """The saved machines. One that version 0.1 has saved has no address."""
-        return {
-            peer: known if isinstance(known, KnownFollower) else KnownFollower("", 0, known)
-            for peer, known in (self._file.load() or {}).items()
-        }
+    def load(self) -> Saved:
+        """The saved machines."""
+        return self._file.load() or {}
 
     def is_due(self, machines: int, now: float) -> bool:
         """Whether a file with this many machines may be written again."""
@@ -75,7 +71,7 @@ class FollowerFile:
                 saved[peer] = known.reporting(bare, 0.0)
                 if peer in away:
                     away[peer] = saved[peer]
-        await in_thread(self._file.save, Saved(saved))
+        await in_thread(self._file.save, saved)
 
 
 def _release_count(deployment: Deployment) -> int:

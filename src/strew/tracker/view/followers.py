@@ -229,11 +229,11 @@ class Followers:
     def completed(self, node: NodeReport) -> NodeReport:
         """The report of a member that has not answered, with what it answered last."""
         follower = self._here.get(node.id)
-        if follower is None or follower.installed is None or node.deployment is not None:
+        if follower is None or follower.deployment is None or node.deployment is not None:
             return node
         age_s = max(0.0, self._clock() - follower.reported_s) if follower.reported_s else 0.0
         return msgspec.structs.replace(
-            node, deployment=follower.installed, heard_s=age_s, is_silent=True
+            node, deployment=follower.deployment, heard_s=age_s, is_silent=True
         )
 
     def has_any(self, *, but: PeerId | None) -> bool:
@@ -308,7 +308,7 @@ class Followers:
         was_here = member.id in self._returning
         self._is_first &= not (member.follows and (was_here or self.joins_others))
         follower = KnownFollower(member.host, member.port, member.follows, member.zone, known.name)
-        self._set_here(member.id, follower.reporting(known.installed, known.reported_s))
+        self._set_here(member.id, follower.reporting(known.deployment, known.reported_s))
 
     def _set_here(
         self, peer: PeerId, follower: KnownFollower, *, has_started: bool = False
@@ -488,8 +488,7 @@ class Followers:
         up_s = self._steady() - self._started_s
         if self._returning and up_s >= self._comes_back_s:
             for peer, follower in self._returning.items():
-                # those that only have an id come from an older version
-                if peer not in self._here and follower.port:
+                if peer not in self._here and follower.port:  # else its address is not known
                     self._depart(peer, follower)
                     self._vanished.pop(peer, None)  # it may have said goodbye in the meantime
             self._returning.clear()

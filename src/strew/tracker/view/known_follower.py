@@ -14,10 +14,9 @@ from strew.protocol.releases import Deployment, Pods
 
 class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
-    lives; 0 while it is here. `came_s`: when it came here last, if that is known. `layout`: the
-    one that it reported last; empty if it has reported none. Released versions read only that,
-    and not the whole `deployment`, which the machine has reported at `reported_s`. For
-    `incarnation` and `outlived` see `is_forgotten`."""
+    lives; 0 while it is here. `came_s`: when it came here last, if that is known. The machine
+    has reported its `deployment` at `reported_s`. For `incarnation` and `outlived` see
+    `is_forgotten`."""
 
     host: str
     port: int
@@ -26,7 +25,6 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str = ""
     heard_s: Seconds = 0.0
     came_s: float = 0.0
-    layout: str = ""
     deployment: Deployment | None = None
     incarnation: int = 0
     outlived: int = 0
@@ -38,15 +36,9 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
         """The versions that its pods use."""
         return self.deployment.volumes if self.deployment is not None else ()
 
-    @property
-    def installed(self) -> Deployment | None:
-        """What is installed there. Released versions have saved only the layout."""
-        return self.deployment or (Deployment(layout=self.layout) if self.layout else None)
-
     def reporting(self, deployment: Deployment | None, at_s: float) -> KnownFollower:
         """The same machine with what it has reported at that unix time."""
-        layout = deployment.layout if deployment is not None else ""
-        return replace(self, layout=layout, deployment=deployment, reported_s=at_s)
+        return replace(self, deployment=deployment, reported_s=at_s)
 
     def dated_later(self, by_s: float) -> KnownFollower:
         """The same machine with the times of a clock that is ahead. Unknown times stay 0."""
@@ -71,7 +63,7 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
             up_s=0.0,
             heard_s=silent_s,
             lease_s=0.0,
-            deployment=self.installed,
+            deployment=self.deployment,
             machine=MachineFacts(name=self.name),
             away_s=silent_s,
             is_tracker=self.is_tracker,

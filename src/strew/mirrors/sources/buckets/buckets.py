@@ -153,7 +153,7 @@ class _Bucket(msgspec.Struct, frozen=True):
             empty = f"{self.store.address_of(key)} is an empty object without others below it"
             hint = "if it stands for a folder, end the address with a slash"
             remote = replace(remote, warnings=(f"{empty}, so it becomes an empty file ({hint})",))
-        return replace(remote, released_mark=_version(single)).selected(selection)
+        return remote.selected(selection)
 
     async def _folder_despite(
         self, refusal: StrewError, prefix: str, selection: Selection
@@ -244,7 +244,6 @@ class _Bucket(msgspec.Struct, frozen=True):
             hint = "only the marker of a folder is there" if objects else "check the address"
             raise NotFoundError(f"nothing is at {address}", hint=hint)
         mark = f"{prefix} {self._mark(found for path, found in objects.items() if path)}"
-        released = "\n".join(f"{path} {_version(objects[path])}" for path in sorted(files))
         leaves = dict.fromkeys(files, False) | dict.fromkeys(folders, True)
         warnings = _lost_in(objects, markers)
         if selection:
@@ -254,17 +253,17 @@ class _Bucket(msgspec.Struct, frozen=True):
                 raise selection.nothing_in(name)
             warnings += Unmatched(selection).see(leaves.items()).warnings(name)
             if len(selected) < len(leaves):
-                mark, released = mark_of_part(mark, selected), ""
+                mark = mark_of_part(mark, selected)
                 files, folders = files & selected, folders & selected
         if links:
-            mark, released = mark_of_part(mark, map("\0".join, links.items())), ""
+            mark = mark_of_part(mark, map("\0".join, links.items()))
         try:
             chosen = (self._file(path, objects[path]) for path in sorted(files - links.keys()))
             remote = Remote.folder(mark, name, chosen, links=links, folders=folders)
         except UsageError as error:
             hint = "rename it in the bucket, or give --exclude a folder above it, or its last part"
             raise UsageError(error.message, hint=hint) from None
-        return replace(remote, released_mark=released, warnings=warnings)
+        return replace(remote, warnings=warnings)
 
     def _file(self, path: str, found: Listed, *, is_described: bool = False) -> RemoteFile:
         stored = StoredObject(self.store, found, is_described=is_described)
@@ -307,7 +306,3 @@ def _lost_in(objects: Mapping[str, Listed], markers: Collection[str]) -> tuple[s
         return ()
     others = f" (and {len(keys) - 1} more)" if len(keys) > 1 else ""
     return (f"the key {keys[0][:200]!a}{others} stands for a folder, so its bytes are left out",)
-
-
-def _version(found: Listed) -> str:
-    return f"{found.size_bytes} {found.etag} {found.modified}"

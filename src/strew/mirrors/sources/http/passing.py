@@ -8,8 +8,8 @@ from collections.abc import Mapping
 import msgspec
 
 PASSED = "Strew-Passed"
-"""The header of a record that holds all passed headers, as JSON. Released nodes refuse a record
-with more than 16 headers, and their coordinators drop fields that they do not know."""
+"""The header of a record that holds all passed headers, as JSON. A record has at most 16
+headers of its own."""
 
 STATUS = ":status"
 """The name of the status among the passed headers. It is left out for 200."""

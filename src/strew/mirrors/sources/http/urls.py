@@ -115,11 +115,9 @@ class Urls:
             file = RemoteFile(
                 file_name(url, found), expected, source, key, one_request, is_reusable
             )
-            released = f"{found.size_bytes} {found.etag} {found.modified} {expected.sha256}"
             login = await logins.login_at(url)
             return replace(
                 Remote.file(mark, file),
-                released_mark=released,
                 warnings=(login.warning,) if login.warning else (),
             )
         except BaseException:

@@ -105,7 +105,6 @@ async def at_hub(
         remote = await in_thread(Remote.folder, mark, name, below)
     return replace(
         remote,
-        released_mark="" if rights else snapshot.commit,
         left_out=tuple(sorted(left_out)),
         warnings=unmatched.warnings(name),
     )

@@ -27,8 +27,8 @@ _UNIQUE_ETAG = re.compile(r"[0-9a-f]{32}|\b0x[0-9a-f]{15}", re.IGNORECASE)
 shorter ones of nginx, Apache and others are made of a time and a size."""
 
 RESOURCE = "Strew-Resource"
-"""The header of a Description that says where redirects have led; see signed_urls.resource_at. As a
-header it passes through released nodes unchanged. No program gets it."""
+"""The header of a Description that says where redirects have led; see signed_urls.resource_at.
+No program gets it."""
 
 JOINED_CHARS_MAX = 8000
 """The length limit of a header whose lines are joined. Clients refuse a header of more than 8

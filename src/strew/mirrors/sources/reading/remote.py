@@ -107,7 +107,6 @@ class Remote:
     `root` and `entries` are those of the manifest of a `push` of these files, and `files` are in
     its order. Two Remotes with the same `mark` have the same content, and may be read by the same
     callers. Only a single file can be of unknown size; its entry then says 0.
-    `released_mark` is the mark under which earlier releases knew it; empty if that is of no use.
     `left_out` has the first names in the paths of files that were not selected. `warnings` name
     the patterns that matched nothing."""
 
@@ -116,7 +115,6 @@ class Remote:
     entries: list[Entry]
     files: list[RemoteFile]
     size_bytes: int | None
-    released_mark: str = ""
     left_out: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 

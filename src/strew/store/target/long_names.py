@@ -1,7 +1,7 @@
-"""Renames the hidden files that versions up to 0.1.0 left under longer names.
+"""Renames hidden files that have too much of their target's name.
 
-Those versions took 180 bytes of the target's name and cut it within letters, so that some disks
-cannot list or delete the files."""
+The first format of hidden names took 180 bytes of it and cut within letters, so that some disks
+cannot list or delete the files. They lie beside targets that no data folder need know."""
 
 import contextlib
 import os
@@ -11,7 +11,7 @@ from strew.store.system.folders import kind_in, open_folder
 from strew.store.target import hidden
 
 
-def rename_earlier(folder: str) -> None:
+def shorten_names_in(folder: str) -> None:
     """Rename such files in a folder, unless a process uses them. Errors are ignored: a file that
     keeps its name is not found again, and its download begins anew."""
     try:
@@ -20,7 +20,7 @@ def rename_earlier(folder: str) -> None:
         return
     try:
         for name in os.listdir(folder_fd):
-            new_name = name_today(name)
+            new_name = shortened(name)
             if new_name == name:
                 continue
             with contextlib.suppress(OSError):
@@ -31,8 +31,8 @@ def rename_earlier(folder: str) -> None:
         os.close(folder_fd)
 
 
-def name_today(hidden_name: str) -> str:
-    """The name that a hidden file of a released version has now; the same if it was not longer."""
+def shortened(hidden_name: str) -> str:
+    """A hidden name as strew.store.target.hidden makes it; the same if it is not too long."""
     stem = hidden.stem_of(hidden_name)
     if not hidden_name.startswith(hidden.PREFIX) or not hidden.is_long(stem):
         return hidden_name

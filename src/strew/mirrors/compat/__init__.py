@@ -1,1 +1,0 @@
-"""Code that only serves nodes and data folders of released versions."""

@@ -1,1 +1,0 @@
-"""Code that only serves data folders of released versions."""
