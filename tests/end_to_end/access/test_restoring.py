@@ -32,7 +32,8 @@ def back_up(tracker: Computer) -> None:
 
 def restore(tracker: Computer, after_s: float = 0.0) -> None:
     """The tracker is still starting when this returns."""
-    tracker.stop()
+    if tracker.service.is_alive:
+        tracker.stop()
     time.sleep(after_s)
     shutil.rmtree(tracker.data)
     shutil.copytree(tracker.data.with_name("backup"), tracker.data)
