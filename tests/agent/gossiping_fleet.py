@@ -21,8 +21,8 @@ from strew.errors import UnavailableError
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.roles import running_node, running_tracker
+from tests.support.node_settings import KEY, settings_in
 
 WITHIN_S = 90.0
 

@@ -16,12 +16,12 @@ from strew.errors import ConfigurationError
 from strew.security.trust.anchors import Anchor
 from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
-from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
 from tests.agent.limits import change, check_a_new_limit
 from tests.end_to_end.transfers.reports import report_at
 from tests.security.trust.makers import ALICE
 from tests.support.machines import Fleet
+from tests.support.node_settings import settings_in
 from tests.support.trees import make_file
 
 pytestmark = pytest.mark.virtual

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
-from tests.agent.artifacts.test_fetches import KEY
+from tests.support.node_settings import KEY
 
 FILES = assets()
 OWN = {path: asset for path, asset in FILES.items() if not path.startswith("vendor/")}

@@ -11,16 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.faketime import libfaketime
 from tests.support.machines import Fleet
 from tests.support.promises import Measured
 from tests.support.trees import make_file, same_bytes
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
-LIBRARIES = [
-    Path(f"/usr/lib/{machine}-linux-gnu/faketime/libfaketimeMT.so.1")
-    for machine in ("x86_64", "aarch64")
-]
 SIZE_BYTES = 12_000_000
 RATE = "6M"
 WITHIN_S = 30.0
@@ -42,7 +39,7 @@ class Clock:
 
     @property
     def environment(self) -> dict[str, str]:
-        library = next((path for path in LIBRARIES if path.exists()), None)
+        library = libfaketime()
         if library is None:
             pytest.skip("libfaketime is not installed (make test-tools)")
         return {

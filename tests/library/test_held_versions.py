@@ -20,8 +20,9 @@ from strew.client.versions.records import (
 from strew.fleet import FleetKey
 from strew.store.disk import DiskStore
 from strew.store.target.mark import mark_at
-from tests.agent.artifacts.test_fetches import KEY, named, settings_in
+from tests.agent.artifacts.stores import named
 from tests.agent.gossiping_fleet import write
+from tests.support.node_settings import KEY, settings_in
 
 
 class Machine:

@@ -45,7 +45,7 @@ from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.mirrors.sources.registry.logins import REFRESH_USER, Login
 from strew.mirrors.sources.registry.registries import ANY_MANIFEST, CONTENT_DIGEST
 from tests.agent.gossiping_fleet import member, until
-from tests.mirrors.coordination.test_leases import (
+from tests.mirrors.coordination.leases import (
     COMPLETE,
     FINAL,
     HELD,

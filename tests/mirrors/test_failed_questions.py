@@ -10,7 +10,7 @@ from strew.mirrors.runtimes.clients import client_of
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.files import RuntimeFiles
-from tests.mirrors.runtimes.test_runtime_files import CONFIG, MIRROR, URL, write
+from tests.mirrors.runtimes.files import CONFIG, MIRROR, URL, write
 
 
 @pytest.mark.parametrize(

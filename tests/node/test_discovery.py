@@ -53,6 +53,7 @@ from strew.protocol.messages import (
     swarm_key_of,
 )
 from strew.protocol.publication import TAKEN_BACK_S, Publication
+from tests.node.play import of_type
 
 FILE = ArtifactId("blake3:" + "1" * 64)
 KEY = swarm_key_of(FILE)
@@ -108,10 +109,6 @@ class Play:
             actions += self.do(Tick())
         self.now = until_s
         return actions
-
-
-def of_type(kind: type, actions: list[Action]) -> list[Any]:
-    return [action for action in actions if isinstance(action, kind)]
 
 
 def provider_queries(actions: list[Action]) -> list[SendDatagram]:

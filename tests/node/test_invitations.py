@@ -33,7 +33,7 @@ from strew.protocol.messages import (
 from strew.protocol.streams import (
     Subscribe,
 )
-from tests.node.test_node import (
+from tests.node.play import (
     CHUNKS,
     FILE,
     HIGHER,

@@ -19,7 +19,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.sites import APART_S, Sites
 from strew.protocol.zones import canonical
-from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer, planned, route_to
+from tests.node.play import HIGHER, KEY, LOWER, Play, peer, planned, route_to
 
 LAN_S, WAN_S = 0.0002, 0.06
 

@@ -147,3 +147,11 @@ def refuse(patched: pytest.MonkeyPatch, names: str, number: int) -> None:
 
     for name in names.split():
         patched.setattr(os, name, refused)
+
+
+def open_to_others(folder: Path) -> list[str]:
+    return [
+        str(path.relative_to(folder))
+        for path in folder.iterdir()
+        if stat.S_IMODE(path.stat().st_mode) & 0o077
+    ]

@@ -26,9 +26,9 @@ import pytest
 
 from strew.fleet import FleetKey
 from strew.security.vault import ADMIN_FILE
-from tests.faults.test_clocks import LIBRARIES
 from tests.mirrors.web_server import Source
 from tests.support import forks
+from tests.support.faketime import libfaketime
 from tests.support.machines import Fleet
 from tests.support.ports import turn_at
 from tests.support.postgres import programs, server
@@ -139,7 +139,7 @@ class DatedFleet(KeyedFleet):
 
 def clock_after(file: Path, days: int = 0) -> dict[str, str]:
     """Variables that set the clock of a process to this many days after a file was written."""
-    library = next((path for path in LIBRARIES if path.exists()), None)
+    library = libfaketime()
     if library is None:
         pytest.skip("libfaketime is not installed (make test-tools)")
     shift_s = round(file.stat().st_mtime + days * 86_400 + PACKED_WITHIN_S - time.time())

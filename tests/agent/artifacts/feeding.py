@@ -22,8 +22,8 @@ from strew.discovery.announce.protocol import Peer
 from strew.errors import NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.gossiping_fleet import content, member, serving, until
+from tests.support.node_settings import KEY, settings_in
 
 DATA = random.Random(1).randbytes(3_000_000)
 HALF = len(DATA) // 2

@@ -3,7 +3,9 @@
 import random
 import threading
 
+from strew.content.manifest import Manifest
 from strew.lifecycle.holds import HoldKind, Inside
+from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import PLAIN, scan
@@ -54,3 +56,16 @@ def put_all(store, manifest, data=DATA):
 def receive_all(node, manifest, data=DATA):
     put_all(node.store, manifest, data)
     node.swarms.offer(manifest.id, node.store.bitfield(manifest.id))
+
+
+def named(manifest: Manifest) -> Publication:
+    """A name for it, which nobody judged."""
+    return Publication(
+        reference="file:1",
+        artifact=manifest.id,
+        version=1,
+        size_bytes=manifest.size_bytes,
+        chunk_count=manifest.chunk_count,
+        published_s=1.0,
+        name=manifest.name,
+    )

@@ -23,41 +23,19 @@ from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import NotFoundError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import swarm_key_of
-from strew.protocol.publication import Publication
-from strew.settings.config import load
-from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from tests.agent.artifacts.stores import named
 from tests.agent.roles import running_node
+from tests.support.node_settings import KEY, settings_in
 from tests.tracker.served import listening
-
-KEY = FleetKey(b"k" * 32)
 
 
 def _write(path: Path, content: bytes) -> Path:
     path.parent.mkdir()
     path.write_bytes(content)
     return path
-
-
-def settings_in(folder: Path) -> Settings:
-    flags = {"listen": "127.0.0.1:0", "data": str(folder)}
-    return load(flags, environ={}, role="node").settings
-
-
-def named(manifest: Manifest) -> Publication:
-    """A name for it, which nobody judged."""
-    return Publication(
-        reference="file:1",
-        artifact=manifest.id,
-        version=1,
-        size_bytes=manifest.size_bytes,
-        chunk_count=manifest.chunk_count,
-        published_s=1.0,
-        name=manifest.name,
-    )
 
 
 class SlowStore(DiskStore):

@@ -10,8 +10,7 @@ from strew.tasks import Tasks
 from tests.agent.artifacts.lone_node import node as node
 from tests.agent.artifacts.lone_node import stored_in
 from tests.agent.artifacts.lone_node import without_retention as without_retention
-from tests.agent.artifacts.stores import DATA, download, manifest_of, receive_all, want
-from tests.agent.artifacts.test_fetches import named
+from tests.agent.artifacts.stores import DATA, download, manifest_of, named, receive_all, want
 from tests.agent.gossiping_fleet import until
 
 

@@ -18,8 +18,7 @@ from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.lone_node import without_retention as without_retention
-from tests.agent.artifacts.stores import manifest_of, put_all, receive_all
-from tests.agent.artifacts.test_fetches import named
+from tests.agent.artifacts.stores import manifest_of, named, put_all, receive_all
 from tests.agent.gossiping_fleet import member
 from tests.store.makers import fetch, write_file
 from tests.support.memory_store import MemoryStore

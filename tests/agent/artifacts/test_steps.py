@@ -12,8 +12,15 @@ from strew.lifecycle.states import LifeState
 from tests.agent.artifacts.lone_node import node as node
 from tests.agent.artifacts.lone_node import stored_in
 from tests.agent.artifacts.lone_node import without_retention as without_retention
-from tests.agent.artifacts.stores import DATA, download, manifest_of, put_all, receive_all, want
-from tests.agent.artifacts.test_fetches import named
+from tests.agent.artifacts.stores import (
+    DATA,
+    download,
+    manifest_of,
+    named,
+    put_all,
+    receive_all,
+    want,
+)
 from tests.agent.gossiping_fleet import until, write
 
 # --- locating ------------------------------------------------------------------------------------

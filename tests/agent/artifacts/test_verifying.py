@@ -17,8 +17,8 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.upload import Uploaded, upload
 from strew.content.reference import Address, Name
 from tests.agent.artifacts.stores import Stalling
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
+from tests.support.node_settings import KEY, settings_in
 from tests.support.rot import rot
 
 DATA = b"!" + random.Random(1).randbytes(300_000)

@@ -34,11 +34,11 @@ from strew.net.ports.datagram import DatagramPort, Label
 from strew.net.sockets.hosts import own_host
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.gossiping_fleet import until
 from tests.agent.roles import running_node, running_tracker
 from tests.discovery.gossip.makers import member
 from tests.net.ends import loop_turns
+from tests.support.node_settings import KEY, settings_in
 
 
 @asynccontextmanager

@@ -17,9 +17,9 @@ from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
 from strew.security.access.signing import REPLAY_NONCE
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.gossiping_fleet import until
 from tests.agent.roles import running_node
+from tests.support.node_settings import KEY, settings_in
 from tests.tracker.served import KEY as TRACKER_KEY
 from tests.tracker.served import listening, served
 

@@ -30,8 +30,8 @@ from strew.security.trust.keys import SigningKey
 from strew.security.trust.signing import Signatory
 from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.gossiping_fleet import content, member, serving, until, write
+from tests.support.node_settings import KEY, settings_in
 
 STRANGER = Signatory((SigningKey(b"s" * 32),), 3600.0)
 

@@ -19,7 +19,7 @@ from strew.protocol import codec
 from strew.protocol.hidden import PART_BYTES, NewName
 from strew.protocol.messages import LinkUp, MessageReceived, Send, swarm_key_of
 from strew.protocol.publication import Publication
-from tests.node.test_node import FILE, HIGHER, LOWER, Play
+from tests.node.play import FILE, HIGHER, LOWER, Play
 from tests.packing.contents import NEW, OLD
 
 RAW = random.Random(1).randbytes(2 * PART_BYTES + 256)

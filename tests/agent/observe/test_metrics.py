@@ -21,11 +21,11 @@ from strew.agent.observe import metrics
 from strew.content.reference import Address
 from strew.store.values import StoredArtifact
 from strew.telemetry import rows
-from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.discovery.announce.makers import announce
 from tests.support.machines import Fleet
 from tests.support.metrics import TABLE
+from tests.support.node_settings import settings_in
 from tests.support.processes import until
 from tests.support.trees import make_file
 from tests.support.volumes import take

@@ -37,8 +37,8 @@ from strew.telemetry.causes import CAUSES, LossCause
 from strew.telemetry.protocol import Downlink, Telemetry, TelemetryWanted, Uplink
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import Report, report_of
-from tests.agent.artifacts.test_fetches import KEY, settings_in
 from tests.agent.roles import running_node, running_tracker
+from tests.support.node_settings import KEY, settings_in
 
 pytestmark = pytest.mark.virtual
 

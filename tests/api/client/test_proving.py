@@ -12,8 +12,8 @@ import pytest
 from strew.api.client.client import NodeClient
 from strew.content.reference import Address
 from strew.errors import ProtocolError
-from tests.agent.artifacts.test_fetches import KEY
-from tests.security.access.test_routes import process
+from tests.security.access.services import process
+from tests.support.node_settings import KEY
 
 MANIFEST_ID = "blake3:" + "0" * 64
 

@@ -19,7 +19,7 @@ from strew_experiments.lab.network import CARD, open_bench
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines
 from tests.faults.injection import strace
-from tests.faults.test_clocks import LIBRARIES
+from tests.support.faketime import libfaketime
 from tests.support.machines import Fleet
 from tests.support.ports import own_port
 from tests.support.processes import Done, call, run
@@ -129,7 +129,7 @@ def wrapped(fleet: Fleet, wrapping: Sequence[str]) -> dict[str, dict[str, str]]:
 
 @pytest.mark.slow
 def test_a_clock_that_is_ahead_is_seen_by_the_other_sides(fleet: Fleet) -> None:
-    library = next((path for path in LIBRARIES if path.exists()), None)
+    library = libfaketime()
     if library is None:
         pytest.skip("libfaketime is not installed (make test-tools)")
     variables = (f"LD_PRELOAD={library}", f"FAKETIME=+{AHEAD_S}s", "FAKETIME_DONT_FAKE_MONOTONIC=1")

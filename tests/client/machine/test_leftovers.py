@@ -10,9 +10,9 @@ from strew.client.machine.kept import KEPT
 from strew.client.machine.leftovers import leftovers
 from strew.content.digest import ArtifactId
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_fetches import settings_in
 from tests.support import forks
 from tests.support.machines import Fleet
+from tests.support.node_settings import settings_in
 from tests.support.processes import Running, call, environment, run
 
 SECRET = "".join(f"user{number} password-{number}\n" for number in range(20_000)).encode()

@@ -20,9 +20,9 @@ from strew.errors import UnavailableError
 from strew.packing.records import BaseRange
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import PLAIN
-from tests.agent.artifacts.test_fetches import settings_in
 from tests.agent.gossiping_fleet import until, write
 from tests.client.listening import Heard
+from tests.support.node_settings import settings_in
 
 SIZE_BYTES, KEEP_FREE_BYTES = 1 << 20, 5000
 OLD = random.Random(1).randbytes(SIZE_BYTES)

@@ -23,11 +23,11 @@ from strew.content.reference import Address
 from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
 from strew.settings.config import load
 from tests.agent.artifacts.stores import manifest_of
-from tests.agent.artifacts.test_fetches import KEY
 from tests.client.listening import Heard
 from tests.mirrors.web_server import Source
 from tests.support.alone import LOCAL
 from tests.support.alone import alone as alone
+from tests.support.node_settings import KEY
 
 OF_ANOTHER_FLEET = {
     "join": (Address("tracker", 7301),),

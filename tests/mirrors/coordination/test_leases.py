@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 from msgspec import structs
@@ -12,47 +11,23 @@ from strew.api.formats.mirror_values import (
     FRESH_S,
     CompleteContent,
     ContentState,
-    ReadingReport,
-    ReadingRequest,
     SourceRecord,
 )
-from strew.content.digest import ArtifactId
-from strew.discovery.announce.protocol import Peer
 from strew.errors import NotFoundError
 from strew.mirrors.coordination.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
 from strew.mirrors.coordination.roles import NODE
-from strew.protocol.messages import PeerId
-
-KEY = "0" * 64
-PROVISIONAL, FINAL = (ArtifactId("blake3:" + digit * 64) for digit in "12")
-RECORD = SourceRecord("a", 20, part_of="org/model")
-COMPLETE = structs.replace(RECORD, complete=True)
-BEGUN, WHOLE = ContentState(RECORD, PROVISIONAL), ContentState(COMPLETE, final=FINAL)
-HELD = (CompleteContent(KEY, COMPLETE, FINAL),)
-
-
-def id_of(node: int) -> PeerId:
-    return PeerId(f"{node:032x}")
-
-
-def ports(report: ReadingReport) -> list[int]:
-    return [peer.port for peer in report.peers]
-
-
-class Table:
-    """Nodes are numbers, and their ports."""
-
-    def __init__(self, *, is_strict: bool = False) -> None:
-        self.now = 0.0
-        self.leases = Leases(lambda: self.now, is_strict=lambda: is_strict)
-
-    async def ask(self, node: int, act: Any, key: str = KEY, **fields: Any) -> ReadingReport:
-        peer = Peer(id_of(node), "10.0.0.1", node)
-        return await self.leases.ask(ReadingRequest(peer, act, key, **fields))
-
-    async def read(self, node: int, state: ContentState) -> None:
-        assert (await self.ask(node, "open")).reads
-        await self.ask(node, "read", state=state, held=HELD if state.final else ())
+from tests.mirrors.coordination.leases import (
+    BEGUN,
+    COMPLETE,
+    FINAL,
+    HELD,
+    PROVISIONAL,
+    RECORD,
+    WHOLE,
+    Table,
+    id_of,
+    ports,
+)
 
 
 async def test_one_node_reads_and_learns_of_all_that_wait() -> None:

@@ -22,7 +22,7 @@ from tests.mirrors.pulls import App, Site, pull, request, site_in, statuses
 from tests.mirrors.pulls import client as client
 from tests.mirrors.registry import OCI, POD, digest_of, image, index
 from tests.mirrors.runtime_clients import Containerd, Cri, PullFailed, Runtime, Skopeo
-from tests.mirrors.sources.test_resuming import recorded_bytes
+from tests.mirrors.sources.readings import recorded_bytes
 from tests.mirrors.urls import CUT
 from tests.mirrors.web_server import Source
 from tests.support.machines import Machine

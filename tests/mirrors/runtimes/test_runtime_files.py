@@ -23,15 +23,12 @@ from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.podman import Podman
 from strew.mirrors.runtimes.runtime import Certificates, Coverage, Mirror
 from strew.settings.setting import parse_upstream
+from tests.mirrors.runtimes.files import CERTS, CONFIG, MIRROR, REGISTRIES, URL, write
 from tests.support.processes import Done, call, environment
 
-URL = "http://127.0.0.1:7301"
-REGISTRIES = {"docker.io": "https://registry-1.docker.io", "a.corp:5000": "http://a.corp:5000"}
-MIRROR = Mirror(Address("127.0.0.1", 7301), REGISTRIES)
 CACHED = MIRROR._replace(sources=dict.fromkeys(REGISTRIES, "https://cache.corp/v2"))
 STRICT = CACHED._replace(certificates=Certificates(*map(Path, ("/ca.pem", "/a.pem", "/a.key"))))
 
-CONFIG, CERTS = "etc/containerd/config.toml", "etc/containerd/certs.d"
 HUB = f"{CERTS}/docker.io/hosts.toml"
 MAIN, DROP_INS = "etc/containers/registries.conf", "etc/containers/registries.conf.d"
 OURS = f"{DROP_INS}/strew.conf"
@@ -88,12 +85,6 @@ SAVED = {
     "Windows": lambda text: "\ufeff" + text.replace("\n", "\r\n"),
     "no last line end": lambda text: text.rstrip("\n"),
 }
-
-
-def write(root: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_bytes(text.encode())
 
 
 def state(root: Path) -> dict[str, object]:

@@ -43,9 +43,9 @@ from strew.mirrors.sources.reading.checksums import Checksum
 from strew.mirrors.sources.reading.kept import SAMPLED_ONE_IN
 from strew.mirrors.sources.reading.remote import Remote
 from tests.agent import gossiping_fleet
-from tests.mirrors.sources.test_buckets import KEYS, az, endpoint, gs, put_at
-from tests.mirrors.sources.test_cloud_settings import own_environment
-from tests.mirrors.sources.test_resuming import node_in
+from tests.mirrors.sources.buckets import KEYS, az, endpoint, gs, put_at
+from tests.mirrors.sources.clouds import own_environment
+from tests.mirrors.sources.readings import node_in
 
 pytestmark = pytest.mark.system
 

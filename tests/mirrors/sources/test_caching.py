@@ -28,7 +28,7 @@ from strew.errors import ProtocolError
 from strew.mirrors.serving.indexes import rewritten
 from strew.mirrors.sources.http import passing
 from strew.mirrors.sources.http.caching import fresh_for_s, with_max_age
-from tests.mirrors.coordination.test_leases import COMPLETE, FINAL, KEY, Table
+from tests.mirrors.coordination.leases import COMPLETE, FINAL, KEY, Table
 from tests.mirrors.pulls import Answer, request
 from tests.mirrors.urls import (
     CUT,

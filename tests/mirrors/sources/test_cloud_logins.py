@@ -38,7 +38,7 @@ from strew.limits.backoff import Backoff
 from strew.mirrors.sources.reading import retries
 from strew.settings.config import load
 from tests.client.listening import Heard
-from tests.mirrors.sources.test_cloud_settings import (
+from tests.mirrors.sources.clouds import (
     Store,
     granted,
     look_up,
@@ -47,7 +47,7 @@ from tests.mirrors.sources.test_cloud_settings import (
     refusal,
     store,
 )
-from tests.mirrors.sources.test_resuming import MARK, node_in
+from tests.mirrors.sources.readings import MARK, node_in
 from tests.security.certificates.issued import Issuer
 from tests.support.programs import program
 

@@ -13,7 +13,7 @@ from strew.mirrors.sources.hub.hub_token import token_of_machine
 from strew.settings.config import load
 from strew.settings.hub import PUBLIC_HUB
 from tests.mirrors.hub import COMMIT, FILES, LARGE, REPOSITORY, publish
-from tests.mirrors.sources.test_resuming import node_in
+from tests.mirrors.sources.readings import node_in
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet
 from tests.support.processes import Running, environment

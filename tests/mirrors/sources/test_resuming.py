@@ -4,37 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
 import signal
 import subprocess
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec import structs
 from yarl import URL
 
-from strew.api.formats.mirror_values import ImportReport, ImportRequest, SourceRecord
+from strew.api.formats.mirror_values import ImportReport, SourceRecord
 from strew.content.digest import ArtifactId
 from strew.errors import UnavailableError
-from strew.limits.backoff import Backoff
-from strew.mirrors.coordination.leases import Leases
-from strew.mirrors.engine import contents, originals, reading
+from strew.mirrors.engine import contents, reading
 from strew.mirrors.engine.originals import AtLocation
-from strew.mirrors.host import Host
 from strew.mirrors.imports import imports
-from strew.mirrors.parts import MirrorParts
-from strew.mirrors.service import _Running
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.http import silence
-from strew.mirrors.sources.reading import retries
 from strew.mirrors.sources.reading.kept import SAMPLE_BYTES_MAX, SAMPLES_MAX, sample_ranges
 from strew.mirrors.sources.reading.request_scheduler import RequestScheduler
-from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
 from tests.mirrors.hub import publish
+from tests.mirrors.sources.readings import MARK, Node, hidden_in, node_in, recorded_bytes
 from tests.mirrors.urls import content, through
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet, Machine
@@ -45,7 +37,6 @@ SIZE_BYTES = 8_000_000
 CUT_BYTES = SIZE_BYTES * 88 // 100
 DATA = content(1, SIZE_BYTES)
 OTHER = content(2, SIZE_BYTES)
-MARK = 1.05
 MODIFIED = "Mon, 01 Jan 2001 00:00:00 GMT"
 OF_NGINX = '"3a4fc880-7a1200"'
 
@@ -59,17 +50,6 @@ def fix_validators(source: Source) -> None:
     """Let the validators stay whatever the bytes are, like those of a server that hashes the time
     and the size of a reproducible build."""
     source.etag, source.headers = f'"{"1" * 32}"', {"Last-Modified": MODIFIED}
-
-
-def hidden_in(data: Path) -> list[Path]:
-    return gossiping_fleet.matching(data, "held/*/.strew-*")
-
-
-def recorded_bytes(data: Path) -> int:
-    """How much the journals in a data folder name."""
-    journals = gossiping_fleet.matching(data, "held/*/.strew-*.sums")
-    written = (WrittenRanges.load(str(path), 1 << 40).all for path in journals)
-    return sum(each.length_bytes for ranges in written for each in ranges)
 
 
 @pytest.fixture
@@ -157,63 +137,6 @@ def test_curl_goes_on_at_a_node_that_was_not_the_reader_after_a_stop(
 
 
 # --- one process, with short pauses --------------------------------------------------------------
-
-
-class Node:
-    """The mirrors of a process, which read addresses for pushes."""
-
-    def __init__(self, running: MirrorParts) -> None:
-        self.running, self.store = running, running.host.store
-
-    async def push(
-        self,
-        address: str,
-        on_report: Callable[[ImportReport], object] = bool,
-        *,
-        is_patient: bool = False,
-        **fields: Any,
-    ) -> ImportReport:
-        """The last report. `on_report` may end the push by returning "leave"."""
-        request = ImportRequest(secrets.token_hex(16), address, **fields)
-        while True:
-            report = await self.running.imports.ask(request, reference="w:1", is_patient=is_patient)
-            if report.stage in ("done", "failed") or on_report(report) == "leave":
-                return report
-
-    async def published(self, address: str, **fields: Any) -> bytes:
-        """The content of a push that succeeds, and leaves nothing else behind."""
-        report = await self.push(address, **fields)
-        assert report.artifact is not None, report
-        await self.until_clean()
-        return self.store.read_range(ArtifactId(report.artifact), 0, report.size_bytes)
-
-    async def until_clean(self) -> None:
-        await gossiping_fleet.until(
-            lambda: all(stored.state == "complete" for stored in self.store.artifacts())
-        )
-        await gossiping_fleet.until(lambda: not hidden_in(self.store.folder))
-
-
-@contextlib.asynccontextmanager
-async def node_in(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, hub: str = ""
-) -> AsyncIterator[Node]:
-    """A reading waits for its source only if its caller is patient."""
-    monkeypatch.setattr(retries, "BACKOFF", Backoff(0.01, 0.01))
-    monkeypatch.setattr(retries, "NOTICED_S", 0.2)  # after the last of the usual tries
-    for module in (originals, imports):
-        monkeypatch.setattr(module, "OUTAGE_S", 0.0)
-    settings: dict[str, Any] = {"hf_upstream": hub} if hub else {}
-    async with gossiping_fleet.member(
-        folder, mirror_upstream=("127.0.0.1",), **settings
-    ) as process:
-        host = Host(process)
-        running = _Running(host, process.settings, Leases(host.now))
-        try:
-            async with asyncio.timeout(60.0):
-                yield Node(await running.parts())
-        finally:
-            await running.close()
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from strew.protocol.codec import (
 )
 from strew.protocol.messages import Role
 from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, tapped, two_linked, until
-from tests.net.payload.test_receiving import Reader, slice_of
+from tests.net.payload.receivers import Reader, slice_of
 from tests.security.certificates.issued import Issuer
 
 SECRET = Secrets.of(b"d" * 32, b"l" * 32, dialled=True).sending

@@ -1,7 +1,6 @@
 """Files of a data folder are for the user whose process runs there, whoever made them."""
 
 import os
-import stat
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from strew.errors import DiskError
 from strew.store.disk import DiskStore
 from strew.store.system.posix import write_whole
 from strew.store.system.private import hand_back, keep_database_private, keeper_of
+from tests.store.makers import open_to_others
 from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all, masked
 
 
@@ -17,14 +17,6 @@ from tests.support.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all
 def folder(tmp_path: Path) -> Path:
     """A data folder that others may enter and look into."""
     return entered_by_all(tmp_path / "data")
-
-
-def open_to_others(folder: Path) -> list[str]:
-    return [
-        str(path.relative_to(folder))
-        for path in folder.iterdir()
-        if stat.S_IMODE(path.stat().st_mode) & 0o077
-    ]
 
 
 @pytest.mark.guard("Secrets stay private")

@@ -7,7 +7,7 @@ from strew.protocol.messages import Tick
 from strew.protocol.packing import BasesKnown, Patching
 from strew.swarm.sites.bases import ANSWER, PREPARING_S
 from tests.swarm.board import ALL, KEY, Board, containing
-from tests.swarm.sites.test_sites import (
+from tests.swarm.sites.neighbours import (
     CHUNK_BYTES,
     CHUNKS,
     CLAIMED_S,

@@ -10,9 +10,10 @@ from strew.swarm.pull.pull import STALL_DEFAULT_S
 from strew.swarm.sites.importing import REQUESTS_MAX, SMALL_BYTES, START_BYTES, UNTIMED_BYTES
 from strew.swarm.sites.sourcing import FEEDERS_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, planning
-from tests.swarm.sites.test_sites import (
+from tests.swarm.sites.neighbours import (
     CHUNK_BYTES,
     CLAIMED_S,
+    LARGE_BYTES,
     RTT_S,
     joins,
     lone_gateway,
@@ -20,9 +21,6 @@ from tests.swarm.sites.test_sites import (
     site,
     two_senders,
 )
-
-LARGE_BYTES = START_BYTES // 2
-"""Two such chunks fill a window, so a sender whose window is miscounted soon gets no request."""
 
 
 class Far:

@@ -6,7 +6,7 @@ from strew.protocol.gateways import Gateway, Inlet, InletIsSlow
 from strew.protocol.messages import ChunkArriving, Role, Tick
 from strew.swarm.sites.inlet import CHUNKS_MIN, LOOK_EVERY_S, SLOW_MIN_S, SLOW_RATIO
 from tests.swarm.board import ALL, KEY, Board, fed
-from tests.swarm.sites.test_sites import gateway_of, joins, site, takes
+from tests.swarm.sites.neighbours import gateway_of, joins, site, takes
 
 
 def branch(inside_s, outside_s, chunks=CHUNKS_MIN):

@@ -5,11 +5,9 @@ from __future__ import annotations
 from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, InletIsSlow
 from strew.protocol.messages import (
     MessageReceived,
-    NeighbourJoined,
     PeerId,
     PlanMember,
     Retiring,
-    Role,
     Send,
     Tick,
 )
@@ -18,29 +16,19 @@ from strew.swarm.sites.election import SILENT_S, TERM_MAX
 from strew.swarm.sites.ranking import PROBE_MIN_S, Probing
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, PLAN, Board, containing, member
-
-RTT_S = 0.1
-CHUNKS, CHUNK_BYTES = 4000, 8000
-CLAIMED_S = 0.4
-
-
-def joins(board, name, have=(), *, far=False, zone="", origin=False):
-    address = {"host": "10.0.0.2", "port": 7301, "is_far": far, "rtt_s": RTT_S * far}
-    return board.play(NeighbourJoined(PeerId(name), board.bits(have), zone, origin, **address))
-
-
-def site(board, name, have=(), *, zone="", is_origin=False):
-    """A far neighbour whose site has another machine as its gateway or origin."""
-    lines = joins(board, name, have, far=True, zone=zone)
-    return lines + board.receives(name, Gateway(KEY, 1, is_origin, name.upper()))
-
-
-def gateway_of(board):
-    return board.swarm.snapshot()["gateway"]
-
-
-def requests(lines, name):
-    return [int(line.split()[-1]) for line in containing(lines, f"{name}: Request")]
+from tests.swarm.sites.neighbours import (
+    CHUNK_BYTES,
+    CHUNKS,
+    CLAIMED_S,
+    RTT_S,
+    gateway_of,
+    joins,
+    lone_gateway,
+    requests,
+    site,
+    takes,
+    two_senders,
+)
 
 
 def sent(board, name, message):
@@ -163,13 +151,6 @@ def test_a_gateway_plans_for_those_that_enrol():
     assert "meet b" in lines + board.wait(0.5)
 
 
-def takes(board, name, indexes, seconds):
-    for index in indexes:
-        board.begins(name, index, Role.PROBE)
-        board.now += seconds
-        board.stores(name, index)
-
-
 def test_a_gateway_that_sends_far_more_slowly_than_the_others_is_replaced():
     for seconds, expected in ((0.001, "g"), (0.1, "m")):
         board = Board()
@@ -194,11 +175,6 @@ def test_a_zone_is_slow_only_if_most_of_its_machines_find_that():
 
 
 # --- requests ------------------------------------------------------------------------------------
-
-
-def lone_gateway(**settings):
-    board = Board(CHUNKS, chunk_bytes=CHUNK_BYTES, **settings)
-    return board, site(board, "x", ALL, zone="us/one", is_origin=True)
 
 
 def test_the_window_grows_with_what_a_far_sender_delivers():
@@ -251,14 +227,6 @@ def test_the_origin_is_asked_only_while_it_offers_if_others_of_its_site_can_send
         board.receives(name, Gateway(KEY, 1, True, "o"))
     assert not requests(board.wait(0.2), "o")
     assert requests(board.offers("o"), "o")[0] == 5
-
-
-def two_senders():
-    board, _ = lone_gateway()
-    joins(board, "w", ALL, far=True)
-    board.receives("w", Gateway(KEY, 1, True, "X"))
-    lines = board.wait(0.1)
-    return board, requests(lines, "x"), requests(lines, "w")
 
 
 def test_a_sender_is_late_beside_one_that_delivers():

@@ -20,8 +20,7 @@ from strew.swarm.sites.ranking import (
 from strew.swarm.sites.sourcing import FEEDERS_MAX, IN_ORDER_SITES_MAX, SENDERS_MIN, SPAN_MIN
 from strew.swarm.state.neighbour import Neighbour
 from tests.swarm.board import ALL, KEY, Board, containing
-from tests.swarm.sites.test_border import LARGE_BYTES
-from tests.swarm.sites.test_sites import RTT_S, joins, requests, site
+from tests.swarm.sites.neighbours import LARGE_BYTES, RTT_S, joins, requests, site
 
 CHUNKS = 100
 

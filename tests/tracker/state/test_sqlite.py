@@ -13,7 +13,8 @@ from strew.store.system import reserve
 from strew.tracker.state import sqlite as sqlite_module
 from strew.tracker.state.sqlite import APPLICATION_ID, SqliteState
 from tests.discovery.announce.makers import artifact_id, facts, holding, publication, record
-from tests.store.system.test_private import masked, open_to_others
+from tests.store.makers import open_to_others
+from tests.support.users import masked
 
 APP = artifact_id("app")
 
