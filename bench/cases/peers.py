@@ -40,8 +40,9 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
-from strew.protocol.messages import PROTOCOL_VERSION, Join, PlanMember, Role, Wire, swarm_key_of
+from strew.protocol.messages import Join, PlanMember, Role, Wire, swarm_key_of
 from strew.protocol.streams import TREES, Route, Subscribe
+from strew.protocol_number import PROTOCOL
 from strew.security.certificates.keyring import Keyring
 from strew.swarm.push.trees import deal, slice_bytes_for
 
@@ -163,7 +164,7 @@ class Link:
     def _dial(self, port: int, channel: str) -> tuple[ssl.SSLSocket, Handshake]:
         keyring = Keyring(KEY)
         connection = keyring.client.wrap_socket(connect(port), server_hostname=keyring.server_name)
-        me = (PROTOCOL_VERSION, self.node, self._epoch, self._session)
+        me = (PROTOCOL, self.node, self._epoch, self._session)
         nonce = secrets.token_bytes(32)
         hello = Hello(*me, channel, 0, "", nonce)
         handshake = Handshake(KEY, hello)

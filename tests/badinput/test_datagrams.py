@@ -100,17 +100,19 @@ def member(outsider: Outsider, **changed: Any) -> Member:
 
 # --- datagrams that are none ---------------------------------------------------------------------
 
+GOSSIP, DHT = bytes([Label.GOSSIP]), bytes([Label.DHT])
+
 DATA: dict[str, tuple[bytes, str]] = {
     "no bytes": (b"", "length"),
-    "one byte": (b"\x11", "length"),
-    "65,507 bytes": (b"\x11" * 65_507, "length"),
-    "40 bytes": (b"\x11" * 40, "length"),
-    "1401 bytes": (b"\x11" * 1401, "length"),
-    "another version": (b"\x21" + bytes(100), "label"),
+    "one byte": (GOSSIP, "length"),
+    "65,507 bytes": (GOSSIP * 65_507, "length"),
+    "40 bytes": (GOSSIP * 40, "length"),
+    "1401 bytes": (GOSSIP * 1401, "length"),
+    "another protocol": (bytes([Label.GOSSIP + 0x10]) + bytes(100), "label"),
     "a foreign label": (b"\x7f" + bytes(100), "label"),
-    "what is sealed for a closed table": (b"\x12" + bytes(100), "label"),
+    "what is sealed for a closed table": (DHT + bytes(100), "label"),
     "zeros": (bytes(200), "label"),
-    "a bad tag": (b"\x11" + bytes(100), "tag"),
+    "a bad tag": (GOSSIP + bytes(100), "tag"),
     "HTTP": (b"GET / HTTP/1.1\r\n\r\n", "label"),
 }
 
@@ -369,7 +371,7 @@ def test_an_answer_with_thousands_of_nodes_is_read_to_a_limit(
 def test_a_flood_silences_its_own_host_only(daemons: Daemons, outsider: Outsider) -> None:
     before = dropped(daemons, "node", "flood")
     for _ in range(300):
-        outsider.send(daemons, "node", b"\x11" + bytes(60))
+        outsider.send(daemons, "node", GOSSIP + bytes(60))
     until(lambda: dropped(daemons, "node", "flood") > before, "the flood to be seen")
     outsider.send(daemons, "node", query(b"ping"))
     assert outsider.hears(SILENT_S) is None

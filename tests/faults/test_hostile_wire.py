@@ -32,7 +32,8 @@ from strew.protocol.codec import (
     frame,
     pack_chunk_header,
 )
-from strew.protocol.messages import PROTOCOL_VERSION, Have, Join, Nack, Request, Wire, swarm_key_of
+from strew.protocol.messages import Have, Join, Nack, Request, Wire, swarm_key_of
+from strew.protocol_number import PROTOCOL
 from strew.security.certificates.keyring import Keyring
 from tests.faults.wire import Link, WirePeer
 from tests.support.machines import Fleet, Machine
@@ -115,14 +116,14 @@ def table(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Table]:
 # --- before the handshake has ended --------------------------------------------------------------
 
 
-def _hello(version: int = PROTOCOL_VERSION, **fields: object) -> bytes:
+def _hello(version: int = PROTOCOL, **fields: object) -> bytes:
     peer = WirePeer(FleetKey(bytes(SECRET_BYTES)), _nothing)
     hello = peer.hello("ab", "control", version)
     return encode_hello(msgspec.structs.replace(hello, **fields))
 
 
 STRANGE = {
-    "another version": frame(TYPE_HELLO, _hello(PROTOCOL_VERSION + 1)),
+    "another version": frame(TYPE_HELLO, _hello(PROTOCOL + 1)),
     "version 2^63": frame(TYPE_HELLO, _hello((1 << 63) - 1)),
     "an id that is no id": frame(TYPE_HELLO, _hello(node="../../etc/passwd")),
     "an unknown channel": frame(TYPE_HELLO, _hello(channel="shell")),

@@ -29,7 +29,8 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
-from strew.protocol.messages import PROTOCOL_VERSION, PeerId, Wire
+from strew.protocol.messages import PeerId, Wire
+from strew.protocol_number import PROTOCOL
 from strew.security.certificates.keyring import Keyring
 
 READ_BYTES = 1 << 16
@@ -163,7 +164,7 @@ class WirePeer:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def hello(self, session: str, channel: str, version: int = PROTOCOL_VERSION) -> Hello:
+    def hello(self, session: str, channel: str, version: int = PROTOCOL) -> Hello:
         nonce = secrets.token_bytes(32)
         return Hello(version, self.id, self._epoch, session, channel, self.port, "", nonce)
 

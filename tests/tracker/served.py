@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp import web
 
 from strew.api.client.client import NodeClient
-from strew.api.server.server import HealthHandlers, application
+from strew.api.server.server import HealthHandlers, application, tell_protocol
 from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry
@@ -44,7 +44,8 @@ class Served:
 
 @asynccontextmanager
 async def listening(app: web.Application) -> AsyncIterator[Address]:
-    """`app` on a loopback port."""
+    """`app` on a loopback port, with the protocol of this strew."""
+    app.on_response_prepare.append(tell_protocol)
     runner = web.AppRunner(app, shutdown_timeout=1.0, auto_decompress=False)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)

@@ -17,6 +17,7 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.gossiping import next_incarnation
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.known_tokens import KnownTokens
+from strew.agent.fleet.mismatches import MismatchSearch
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.images import patterns_of
 from strew.agent.observe.lifetimes import Lifetimes
@@ -133,6 +134,11 @@ class MemberProcess(OriginProcess, ABC):
             lambda: self.trackers.fleet_size,
         )
         self.fleet.followers.on_vacated = self.gate.callers.forget_node
+        self.gate.on_refused = self.fleet.followers.on_refused
+        self._mismatches = MismatchSearch(
+            driver, self.clients, self.fleet.followers, self.gate.note_refused
+        )
+        self.fleet.find_refused = self._mismatches.look
         self._locking = Locking(
             core.peer,
             protection,

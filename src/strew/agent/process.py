@@ -205,6 +205,8 @@ class Process:
         and the remedy."""
         if self.node is None:
             return STARTING
+        if (mismatch := self.trackers.mismatch) is not None:
+            return f"refused by the fleet\n{mismatch.message}\n{mismatch.hint}"
         if not (standing := self.keeper.standing()).is_usable:
             return f"no usable certificate\n{standing.problem}\n{standing.hint}"
         return "refused by the fleet" if self.trackers.is_denied else ""

@@ -45,6 +45,7 @@ from strew.protocol.packing import Unpacks
 from strew.protocol.paths import Attached, Filler, Stretched
 from strew.protocol.resting import Rest
 from strew.protocol.streams import Report, Route, Subscribe, Unroute, Unsubscribe
+from strew.protocol_number import PROTOCOL, Build, MismatchError
 
 PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
@@ -75,6 +76,8 @@ chunks then count as they arrive."""
 
 TYPE_HELLO = 0x01
 TYPE_PROOF = 0x02
+TYPE_REFUSAL = 0x03
+"""The answer to a HELLO of another protocol, with the listener's `Build.text`."""
 TYPE_CHUNK = 0x40
 TYPE_BREAK = 0x41
 """No more slices of this chunk will follow. It has no payload."""
@@ -155,7 +158,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     connection with TLS say `takes_plain_payload`, its frames are not encrypted.
     """
 
-    version: int
+    protocol: int
     node: str
     epoch: str
     session: str
@@ -166,7 +169,14 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     takes_plain_payload: bool = False
 
 
+class _Numbered(msgspec.Struct, array_like=True):
+    """The start of a HELLO in all protocols."""
+
+    protocol: int
+
+
 _HELLO = msgspec.msgpack.Decoder(Hello)
+_NUMBERED = msgspec.msgpack.Decoder(_Numbered)
 
 
 def frame(kind: int, body: bytes) -> bytes:
@@ -198,8 +208,10 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(body: bytes) -> Hello:
-    """Decode the body of a HELLO frame. Raises ProtocolError."""
+    """Decode the body of a HELLO frame. Raises ProtocolError, which may be a MismatchError."""
     try:
+        if (protocol := _NUMBERED.decode(body).protocol) != PROTOCOL:
+            raise MismatchError(Build(protocol, "?"))
         hello = _HELLO.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ProtocolError(f"HELLO from a peer cannot be read: {error}") from None

@@ -33,9 +33,6 @@ SwarmKey = NewType("SwarmKey", int)
 ZoneText = Annotated[str, msgspec.Meta(pattern=r"^[!-~]*\Z", max_length=64)]
 """Rack or site of a machine, as in `--zone`: ASCII without blanks, or empty."""
 
-PROTOCOL_VERSION = 1
-"""Sent in every HELLO. Nodes refuse other versions."""
-
 NOTICE_BYTES_MAX = 2048
 """Length of the notice in a Join. A longer one is ignored."""
 

@@ -32,6 +32,7 @@ from strew.security.access.joining import (
     encrypt_welcome,
     prove,
 )
+from strew.security.access.signing import REPLAY_NONCE
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.audit import AUDIT_FILE, AuditLog
 from strew.security.fleet_state import TOKENS_FILE
@@ -261,6 +262,9 @@ async def test_a_false_issuer_is_found_out(tmp_path: Path) -> None:
         body = msgspec.json.encode(ChallengeAnswer(bytes(56)))
         return web.Response(body=body, content_type="application/json")
 
+    async def healthz(_request: web.Request) -> web.Response:
+        return web.Response(headers={REPLAY_NONCE: "0" * 32})
+
     async def join(request: web.Request) -> web.Response:
         seen.append(await request.read())
         greeting = ChallengeRequest(id_of(token), bytes(32))
@@ -270,6 +274,7 @@ async def test_a_false_issuer_is_found_out(tmp_path: Path) -> None:
         return web.Response(body=body, content_type="application/json")
 
     app = web.Application()
+    app.router.add_get("/healthz", healthz)
     app.router.add_post("/api/v1/join/challenge", challenge)
     app.router.add_post("/api/v1/join", join)
     async with listening(app) as address, aiohttp.ClientSession() as session:

@@ -12,6 +12,7 @@ from aiohttp import web
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import SwarmNode, SwarmReport, SwarmSummary
+from strew.api.server.server import tell_protocol
 from strew.client.fleet.board_stream import board_of, fetch_board, follow_board
 from strew.content.reference import Address
 from strew.errors import NotFoundError
@@ -63,6 +64,7 @@ class Tracker:
     @asynccontextmanager
     async def client(self) -> AsyncIterator[NodeClient]:
         app = web.Application()
+        app.on_response_prepare.append(tell_protocol)
         app.router.add_get("/api/v1/swarms/{id}/board", self.board)
         app.router.add_get("/api/v1/swarms/{id}", self.swarm)
         app.router.add_get("/api/v1/events", self.events)

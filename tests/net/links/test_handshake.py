@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,12 +20,13 @@ from strew.protocol.codec import (
     encode_hello,
     frame,
 )
-from strew.protocol.messages import PROTOCOL_VERSION, PeerId
+from strew.protocol.messages import PeerId
+from strew.protocol_number import PROTOCOL, MismatchError
 from tests.net.ends import HIGH, KEY, LOW, OTHER_KEY
 
 
 def hello(node: PeerId, nonce: int, **fields: object) -> Hello:
-    plain = Hello(PROTOCOL_VERSION, node, "e1", "51", "data", 7301, "", bytes([nonce]) * 32)
+    plain = Hello(PROTOCOL, node, "e1", "51", "data", 7301, "", bytes([nonce]) * 32)
     return Hello(**{**{f: getattr(plain, f) for f in plain.__struct_fields__}, **fields})  # type: ignore[arg-type]
 
 
@@ -90,10 +92,10 @@ def test_a_dialler_of_another_fleet_is_refused() -> None:
     assert not two.done
 
 
-def test_another_version_is_refused_and_says_which_are_known() -> None:
-    one = dialler(version=PROTOCOL_VERSION + 1)
-    with pytest.raises(ProtocolError, match=r"version 2 .* this node version 1"):
-        listener().feed(one.start())
+def test_another_protocol_is_refused_whatever_follows_its_number() -> None:
+    hello = frame(TYPE_HELLO, msgspec.msgpack.encode([PROTOCOL + 1, {"in": "a new form"}]))
+    with pytest.raises(MismatchError):
+        listener().feed(PREFACE + hello)
 
 
 def test_ones_own_address_is_refused() -> None:

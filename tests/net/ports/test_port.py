@@ -21,7 +21,8 @@ from strew.net.ports.clients import ClientConnections
 from strew.net.ports.port import Identity
 from strew.net.ports.web import WebConnection
 from strew.protocol.codec import PREFACE, Hello
-from strew.protocol.messages import PROTOCOL_VERSION, Offer
+from strew.protocol.messages import Offer
+from strew.protocol_number import OWN, PROTOCOL, MismatchError
 from tests.net.ends import (
     HIGH,
     KEY,
@@ -179,6 +180,17 @@ async def test_a_node_of_another_fleet_is_refused_on_both_sides() -> None:
     await close(low, high)
 
 
+async def test_a_dialler_of_another_protocol_is_told_that_of_the_listener(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("strew.net.ports.port.PROTOCOL", PROTOCOL + 1)
+    low, high = await Station(LOW).listen(), await Station(HIGH).listen()
+    with pytest.raises(MismatchError) as raised:
+        await low.dial(high)
+    assert raised.value.other == OWN and not (low.port.links or high.port.links)
+    await close(low, high)
+
+
 async def test_ones_own_address_is_no_peer() -> None:
     low = await Station(LOW).listen()
     with pytest.raises((ProtocolError, UnavailableError)):
@@ -321,9 +333,7 @@ async def test_a_connection_whose_second_one_does_not_come_is_closed(
     high = await Station(HIGH).listen()
     failures: list[str] = []
     high.port.on_failed_handshake = lambda host, error: failures.append(error.message)
-    handshake = Handshake(
-        KEY, Hello(PROTOCOL_VERSION, LOW, "aa", "bb", "control", 0, "", bytes(32))
-    )
+    handshake = Handshake(KEY, Hello(PROTOCOL, LOW, "aa", "bb", "control", 0, "", bytes(32)))
     reader, writer = await asyncio.open_connection("127.0.0.1", high.port.port)
     writer.write(handshake.start())
     while not handshake.done:

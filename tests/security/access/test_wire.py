@@ -11,7 +11,8 @@ from strew.agent.fleet.gossiping import kinds
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
 from strew.errors import ProtocolError
-from strew.protocol.codec import PREFACE, frame
+from strew.net.links.handshake import REFUSAL
+from strew.protocol.codec import PREFACE, TYPE_HELLO, frame
 from strew.protocol.messages import Datagram, Leave, Offer, Wire
 from strew.security.access import wire
 from strew.security.access.wire import CONTROL, DATAGRAMS, FRAMES, Proof
@@ -100,7 +101,8 @@ async def test_no_frame_gets_anything_done_before_the_proof(
         writer.write(PREFACE + frame(kind, b"\x91\x00"))
         async with asyncio.timeout(60.0):
             try:
-                assert await reader.read() == b""
+                # as a HELLO, that is one of protocol 0
+                assert await reader.read() == (REFUSAL if kind == TYPE_HELLO else b"")
             except ConnectionResetError:
                 pass
         writer.close()

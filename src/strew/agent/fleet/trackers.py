@@ -50,6 +50,7 @@ from strew.protocol.envelope import is_name
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import CURRENT, is_active_name, is_pointer
+from strew.protocol_number import MismatchError
 from strew.security.certificates.refusals import UNKNOWN_CA
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
@@ -184,6 +185,8 @@ class Trackers:
         self._denied_by: set[str] = set()
         self._foreign: set[str] = set()
         """Addresses at which something else than a tracker answers, such as a reverse proxy."""
+        self._mismatches: dict[str, MismatchError] = {}
+        """The addresses at which another protocol has answered last."""
         self.plain_nodes: set[str] = set()
         """Addresses at which a node without a tracker has answered last."""
         self._admitted = False
@@ -218,6 +221,14 @@ class Trackers:
     def are_none(self) -> bool:
         """Whether the fleet has no tracker: none is configured, or only nodes have answered."""
         return not self.addresses or (bool(self.plain_nodes) and self.answering is None)
+
+    @property
+    def mismatch(self) -> MismatchError | None:
+        """The other protocol that keeps this node out of its fleet, if one does. Any tracker that
+        takes its announces is enough, and without one any other member."""
+        if self.answering is not None:
+            return self._mismatches.get(self.answering)
+        return None if self.fleet_size else next(iter(self._mismatches.values()), None)
 
     @property
     def is_listening(self) -> bool:
@@ -297,7 +308,8 @@ class Trackers:
             handout = await self._send(action.tracker, announce)
         except StrewError as error:
             # NotFoundError is normal: an address of --join may be a node without a tracker
-            log = _log.debug if isinstance(error, NotFoundError) else _log.info
+            log = _log.debug if isinstance(error, NotFoundError | MismatchError) else _log.info
+            self._note_protocol(action.tracker, error)
             log("announce failed", tracker=action.tracker, reason=error.message)
             self._driver.tell(AnnounceFailed(action.tracker, error.message))
             if isinstance(error, DeniedError):
@@ -315,12 +327,20 @@ class Trackers:
             self.answering, self.is_denied = action.tracker, False
             self._choose_streams()
             self._foreign.discard(action.tracker)
+            self._mismatches.pop(action.tracker, None)
             self.plain_nodes.discard(action.tracker)
             self._on_handout(action.tracker, handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
             self._site.interval_s = IDLE_INTERVAL_S if announce.rests else handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
+
+    def _note_protocol(self, tracker: str, error: StrewError) -> None:
+        """Note what the error of an announce says of the protocol at an address."""
+        if isinstance(error, MismatchError):
+            self._mismatches[tracker] = error
+        elif isinstance(error, NotFoundError | DeniedError):
+            self._mismatches.pop(tracker, None)
 
     async def _send(self, tracker: str, announce: Announce) -> Handout:
         if tracker != str(self._own):
@@ -402,7 +422,8 @@ class Trackers:
                 self.plain_nodes.add(name)
                 failures = max(failures, STREAM_FAILURES_MAX + 1)
             except StrewError as error:
-                _log.info("event stream ended", tracker=name, reason=error.message)
+                log = _log.debug if isinstance(error, MismatchError) else _log.info
+                log("event stream ended", tracker=name, reason=error.message)
                 if isinstance(error, DeniedError):  # the only sign of it, if --join names a node
                     self._warn_of_denial(name, error)
                     is_denied = True

@@ -269,6 +269,7 @@ class TrackerProcess(MemberProcess):
 
     async def _start_tasks(self) -> None:
         await super()._start_tasks()
+        self.spawn(self._mismatches.look())  # or commands wait for them to reconnect
         keep = self.driver.keep
         keep("ephemeral", partial(keep_ephemeral, lambda: self.issuer, self.tracker.followers))
         keep("rows", partial(self.tracker.exchange.run, self.clients, self.port.port))

@@ -27,6 +27,7 @@ from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import STOPPING, DeniedError, ProtocolError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey, bearer_of
 from strew.protocol.addresses import is_dialable
+from strew.protocol_number import HEADER, require_protocol
 from strew.security.certificates.refusals import refusal, without_pin
 
 CONNECT_WITHIN_S = 5.0
@@ -303,6 +304,7 @@ class Connection:
                 f"{whence} answered {answer.status} {answer.content_type!a}",
                 hint="check the address; a proxy may be answering",
             )
+        require_protocol(answer.headers.get(HEADER), whence)  # a stream has no nonce
 
     async def _body(
         self, answer: aiohttp.ClientResponse, limit_bytes: int, arriving: Arriving | None = None

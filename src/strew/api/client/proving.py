@@ -7,6 +7,9 @@ is signed (strew.security.access.signing).
 A client that has only a token signs its reading requests over TLS too, so that a node does not
 learn the token. If the other end names a salt, it signs with the derived verifier that nodes know
 (strew.security.access.node_tokens).
+
+Each request has the number of the protocol, and a process with another number refuses it. One
+without a number would carry it out, so a request that changes something first asks for a nonce.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from strew.content.reference import Address
 from strew.errors import ProtocolError
 from strew.fleet_key import FleetKey, bearer_of
 from strew.limits.bounded import BoundedMap
+from strew.protocol_number import HEADER, OWN, UNNUMBERED, MismatchError, require_protocol
 from strew.security.access.node_tokens import TOKEN_SALT, derive
 from strew.security.access.signing import (
     NONCE_USED_S,
@@ -91,7 +95,7 @@ class Prover:
         self, method: str, url: str, headers: dict[str, str], data: bytes | None, **more: Any
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The answer to a request, whose bearer token in `headers` is replaced by a signature where
-        others could copy it. `more` is for aiohttp."""
+        others could copy it. `more` is for aiohttp. Raises MismatchError."""
         token = bearer_of(headers.get(hdrs.AUTHORIZATION, ""))
         role = self._key.role_of(token) if self._key is not None else None
         if method == hdrs.METH_GET and self._key is not None and role is not None:
@@ -99,6 +103,8 @@ class Prover:
             token = ""
         is_reader = method == hdrs.METH_GET and is_token(token)
         is_signed = bool(token) and (not self._is_tls or (is_reader and self._key is None))
+        if not is_signed and method not in (hdrs.METH_GET, hdrs.METH_HEAD):
+            await self._nonce(url, more)
         for may_repeat in (True, False):
             nonce = await self._nonce(url, more) if is_signed else None
             shown, salt = headers, self._servers.salt(self._address)
@@ -114,6 +120,8 @@ class Prover:
                 offered = answer.headers.get(REPLAY_NONCE)
                 if offered is not None or answer.status == 401:
                     self._servers.note(self._address, offered, answer.headers.get(TOKEN_SALT, ""))
+                if HEADER in answer.headers:
+                    require_protocol(answer.headers[HEADER], f"tracker {self._address}")
                 is_changed = (offered, self._servers.salt(self._address)) != (nonce, salt)
                 if answer.status == 401 and is_signed and is_changed and may_repeat:
                     continue  # the process was started again, or its fleet has a new shared key
@@ -126,13 +134,16 @@ class Prover:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The answer to one request. Against DNS rebinding a process refuses names that are not in
         its --allow-host (421). That concerns browsers: this client asks again by another name."""
-        nameless = self._servers.nameless
+        nameless, headers = self._servers.nameless, {**headers, HEADER: OWN.text}
         while True:
             is_named = self._address not in nameless
             shown = headers if is_named else {**headers, hdrs.HOST: "localhost"}
             async with self._session.request(
                 method, url, headers=shown, data=data, **more
             ) as answer:
+                if REPLAY_NONCE in answer.headers and HEADER not in answer.headers:
+                    self._servers.note(self._address, None)
+                    raise MismatchError(UNNUMBERED, f"tracker {self._address}")
                 if answer.status != 421 or not is_named:
                     yield answer
                     return

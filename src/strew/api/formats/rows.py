@@ -311,7 +311,7 @@ class _Machine:
     def _obstacle(self, wanted: Publication) -> str:
         """Why a version is not there."""
         node = self.node
-        reason = node.troubles.get(wanted.artifact, "")
+        reason = node.trouble if node.is_refused else node.troubles.get(wanted.artifact, "")
         if is_about_hook(reason):
             return ""  # the hook of another version or NAME
         return reason or ("" if node.deployment is not None else NOT_REPORTED)
@@ -414,7 +414,7 @@ class _FollowedNames:
             for r in (*deployment.releases, *deployment.failures)
         ]
         return (
-            (node.follows, node.away_s > 0.0, *node.troubles.items()),
+            (node.follows, node.away_s > 0.0, node.trouble, *node.troubles.items()),
             (deployment.layout, deployment.wave, deployment.deleted, len(deployment.releases)),
             bisect_left(self._shares, number_of(node.id)),
             *releases,

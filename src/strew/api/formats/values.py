@@ -384,12 +384,14 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a listed node has ceased to answer. Its `deployment` is then its last report."""
     is_tracker: bool = False
     """Whether a machine that is away is a tracker."""
+    is_refused: bool = False
+    """Whether a machine is away because it runs another protocol. `trouble` has the remedy."""
 
 
 class Departures(msgspec.Struct, frozen=True):
     """GET /api/v1/departures: the machines that are gone on purpose. The `stopped` ones have said
     goodbye, and are expected back. The `retired` ones were forgotten or evicted, or are ephemeral
-    and have said goodbye."""
+    and have said goodbye, or run another protocol."""
 
     stopped: tuple[PeerText, ...] = ()
     retired: tuple[PeerText, ...] = ()

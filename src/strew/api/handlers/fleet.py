@@ -67,6 +67,8 @@ class Fleet(ManifestSource, Protocol):
 
     reconnected_s: float
     """When this process last began to hear another tracker or its fleet, by the monotonic clock."""
+    find_refused: Callable[[], Awaitable[None]] | None
+    """Asks the machines that are away whether they run another protocol."""
 
     def nodes(self) -> Iterable[NodeReport]:
         """All living nodes."""
@@ -212,6 +214,8 @@ class FleetHandlers:
 
     async def _nodes(self, request: web.Request) -> web.StreamResponse:
         if AWAY in request.query:
+            if self._fleet.find_refused is not None:
+                await self._fleet.find_refused()
             nodes: Iterable[NodeReport] = self._fleet.away(returning=RETURNING in request.query)
         elif DEPLOYMENTS in request.query:
             nodes = await self._with_deployments()

@@ -4,8 +4,8 @@ Which role a route admits stands in strew.security.access.routes, one table for 
 In a locked fleet, nothing that follows from the fleet key counts without a certificate, because an
 evicted machine still has that key.
 
-A request passes here in this order: Host, lock, credential, budget of its source, role, scope,
-content type, confinement. A right credential is never refused for wrong ones from the same
+A request passes here in this order: Host, protocol, lock, credential, budget of its source, role,
+scope, content type, confinement. A right credential is never refused for wrong ones from the same
 address: a rack behind one address stays in the fleet whatever one of its machines does.
 """
 
@@ -28,6 +28,7 @@ from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusa
 from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT
 from strew.api.server.bodies import BODIES_BYTES_MAX, MemoryBudget, with_budget
 from strew.api.server.bodies import body_of as body_of  # for handlers
+from strew.api.server.other_protocols import RefusedMachine, machine_in, other_build
 from strew.content.digest import parse_artifact_id
 from strew.content.paths import printable
 from strew.content.reference import parse_name
@@ -41,6 +42,7 @@ from strew.errors import (
     see_manual,
 )
 from strew.fleet_key import FleetKey, Role, bearer_of, same_text
+from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.ports.web import WebConnection
 from strew.protocol.addresses import is_same_machine
@@ -49,6 +51,7 @@ from strew.protocol.history import SavedHistory
 from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
+from strew.protocol_number import Build, MismatchError
 from strew.security.access.budgets import Budgets
 from strew.security.access.callers import OWN_PROGRAM, AccessMethod, Callers
 from strew.security.access.confinement import OPERATIONS, Confinement
@@ -83,6 +86,9 @@ STRANGER_BURST = 500
 dashboard's page are counted separately. Health checks are not counted: a supervisor behind a proxy
 is not refused for the requests of others. Lower: nodes with an old key get the reason late; higher:
 a flood costs more than its refusal."""
+
+MISMATCHES_LOGGED_MAX = 20_000
+"""Hosts that are remembered so that their protocol is logged once."""
 
 SOURCE_UNKNOWN = "unknown"
 """The source address of a connection that was lost meanwhile."""
@@ -257,6 +263,10 @@ class Gate:
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
         self.callers = Callers()
+        self.on_refused: Callable[[RefusedMachine], None] = lambda machine: None
+        """Called with each machine of the fleet that has another protocol."""
+        self._logged: BoundedMap[str, int] = BoundedMap(MISMATCHES_LOGGED_MAX)
+        """The protocol for which each host was refused last."""
         self._is_locked = False
         self._operator = ""
 
@@ -309,6 +319,7 @@ class Gate:
         _limit.set(None)
         try:
             self.check_host(request)
+            await self._check_protocol(row, request)
             if not self.knows_revocations.is_set() and self._may_be_revoked(row, request):
                 await self.knows_revocations.wait()
             self._admit(row, request)
@@ -428,6 +439,41 @@ class Gate:
                 "the Host header of this request is not allowed",
                 "use the IP address, or allow the name with --allow-host",
             )
+
+    async def _check_protocol(self, row: Route, request: web.Request) -> None:
+        """Refuse a strew of another protocol, whatever its credential: a denial could make it stop,
+        or give up its key. Only a caller with a valid credential is logged or remembered."""
+        by_key = partial(self._key.role_of, bearer_of(request.headers.get(hdrs.AUTHORIZATION, "")))
+        build = other_build(row, request, by_key, is_ticket=self.guard.confinement is not None)
+        if build is None:
+            return
+        try:
+            self._admit(row, request)
+            if (shown := _proved.get()) is not None:
+                digest = shown.signed.digest if shown.signed is not None else None
+                with with_budget(request, self._bodies, lambda: None, digest):
+                    machine = await machine_in(row, request, build)
+                if machine is not None:
+                    self.note_refused(machine)
+                else:
+                    self._log_mismatch(source_of(request), build)
+        except HttpRefusal as refusal:
+            self._refuse(request, row.op, refusal)  # for the audit log
+        except StrewError as error:
+            _log.debug("a refused caller is not listed", reason=error.message)
+        # the remedy is part of the detail, as a client may show nothing else
+        raise HttpRefusal(400, MismatchError.code, str(MismatchError(build)))
+
+    def note_refused(self, machine: RefusedMachine) -> None:
+        """Log and remember that a machine of the fleet has another protocol."""
+        self._log_mismatch(machine.peer.host, machine.build)
+        self.on_refused(machine)
+
+    def _log_mismatch(self, host: str, build: Build) -> None:
+        if self._logged.get(host) != build.protocol:
+            self._logged[host] = build.protocol
+            error = MismatchError(build)
+            _log.warning("refusing a machine", host=host, reason=error.message, remedy=error.hint)
 
     def _admit(self, row: Route, request: web.Request) -> None:
         """Let a request pass, or raise the Refusal that says which rule it broke."""

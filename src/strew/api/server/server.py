@@ -17,6 +17,7 @@ from strew.api.server.gate import Gate, Handler, source_of
 from strew.content.manifest import MANIFEST_BYTES_MAX
 from strew.net.ports.web import HEAD_BYTES_MAX, IDLE_S
 from strew.protocol.addresses import is_loopback
+from strew.protocol_number import HEADER, OWN
 from strew.security.access.routes import route_of
 from strew.tasks import together
 
@@ -99,10 +100,17 @@ def application(
     if "readyz" in handlers:
         served["readyz"] = readyz
     app.add_routes(gate.routes(served))
+    app.on_response_prepare.append(tell_protocol)
     app.cleanup_ctx.append(lambda _app: running())
     # aiohttp waits for open responses before it cleans up: streams must end before that
     app.on_shutdown.append(end_streams)
     return app
+
+
+async def tell_protocol(request: web.Request, response: web.StreamResponse) -> None:
+    """Answer the number of a client with that of this process."""
+    if HEADER in request.headers:
+        response.headers[HEADER] = OWN.text
 
 
 @asynccontextmanager

@@ -37,6 +37,7 @@ from strew.cli.views.transfer import (
 from strew.cli.views.volumes import volume_lines
 from strew.client.connection import connected
 from strew.client.fleet.addresses import address_of, label_of, name_of
+from strew.client.fleet.away import refusal_lines
 from strew.client.fleet.sites import Site, limit_lines, sites_of
 from strew.client.fleet.status import FleetStatus, find, fleet_status, reference_in, transfer_status
 from strew.client.output.text import counted, first_few, one_line, travelled
@@ -140,6 +141,7 @@ def _overview(fleet: FleetStatus) -> list[str]:
     lines = release_lines(fleet.releases)
     lines += _fleet([*away, *nodes]) + _versions(heard) + _idle_mirrors(fleet.nodes)
     lines += _not_sharing(fleet.nodes) + _wrong_zones(fleet.nodes)
+    lines += ["", *refused] if (refused := refusal_lines(away)) else []
     lines += _missing_trackers(away) + _in_clear(fleet)
     lines += _identities(fleet) + _lifetimes(fleet)
     lines += volume_lines(fleet.pods)
@@ -213,7 +215,7 @@ def _missing_trackers(away: list[NodeReport]) -> list[str]:
     lines = [
         f"tracker {label_of(node)} is away; start it, or run 'strew forget {address_of(node)}'"
         for node in away
-        if node.is_tracker
+        if node.is_tracker and not node.is_refused
     ]
     return ["", *lines] if lines else []
 
@@ -326,7 +328,7 @@ def _fleet(nodes: list[NodeReport]) -> list[str]:
             _follows(node),
             "-" if node.away_s else str(node.complete),
             "-" if node.away_s else str(node.fetching),
-            f"away {format_duration(node.away_s)}"
+            f"{'refused' if node.is_refused else 'away'} {format_duration(node.away_s)}"
             if node.away_s
             else format_duration(max(0.0, node.up_s)),
         )
@@ -401,6 +403,6 @@ def _row(node: SwarmNode, chunk_count: int, machine: MachineRow | None) -> tuple
 
 
 def _away_row(node: NodeReport) -> tuple[str, ...]:
-    why = f"silent for {format_duration(node.away_s)}"
+    why = node.trouble if node.is_refused else f"silent for {format_duration(node.away_s)}"
     where = name_of(node) or "-", address_of(node), node.zone or "-"
     return (node.id[:12], *where, "away", *4 * ("-",), why)

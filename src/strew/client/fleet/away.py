@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import socket
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -31,12 +31,12 @@ async def away_from(
     pointer: str = "",
 ) -> list[NodeReport]:
     """Machines that follow a name, or the `pointer` to it, and are away, those that left last
-    first, without `known` ids. NodeClient.away explains `returning`."""
+    first, without `known` ids unless they are refused. NodeClient.away explains `returning`."""
     is_follower = follower_of(filter(None, (reference, pointer)))
     found = [
         machine
         for machine in await client.away(returning=returning)
-        if machine.id not in known and is_follower(machine.follows)
+        if (machine.is_refused or machine.id not in known) and is_follower(machine.follows)
     ]
     return sorted(found, key=lambda machine: machine.away_s)
 
@@ -44,7 +44,8 @@ async def away_from(
 @dataclass(frozen=True, slots=True)
 class Demand:
     """The flags that say whom a command must reach: `expect` machines, by default one, and with
-    `fail_if_away` also those that are away. Raises UsageError."""
+    `fail_if_away` also those that are away. Without `expect` none may be refused: such a machine
+    runs, and does not catch up by itself. Raises UsageError."""
 
     expect: int | None = None
     fail_if_away: bool = False
@@ -55,6 +56,10 @@ class Demand:
 
     def failure(self, reference: str, reached: int, away: list[NodeReport]) -> PartialError | None:
         """Why a command fails that has `reached` this many machines, none of which has failed."""
+        refused = [machine for machine in away if machine.is_refused]
+        if refused and (self.expect is None or reached < self.expect):
+            hint = f"--expect {reached} accepts this result"
+            return PartialError(away_text(away, reference), hint=hint)
         if reached >= (1 if self.expect is None else self.expect):
             if not (away and self.fail_if_away):
                 return None
@@ -104,6 +109,7 @@ def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
             "address": address_of(machine),
             "name": name_of(machine),
             "silent_s": round(machine.away_s, 1),
+            "refusal": machine.trouble if machine.is_refused else "",
         }
         for machine in away
     ]
@@ -111,7 +117,25 @@ def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
 
 def away_text(away: list[NodeReport], reference: str) -> str:
     """Describe the machines that are away, such as `1 machine that follows app:* is away: n9,
-    silent for 90 s`."""
+    silent for 90 s`. Those that are refused come first, with the reason."""
+    silent = [machine for machine in away if not machine.is_refused]
+    return "; ".join((*refusal_lines(away), *([_silent_text(silent, reference)] if silent else ())))
+
+
+def refusal_lines(away: Iterable[NodeReport]) -> list[str]:
+    """A line for the machines of each version of strew that has another protocol."""
+    by_reason: dict[str, list[str]] = {}
+    for machine in away:
+        if machine.is_refused:
+            by_reason.setdefault(machine.trouble, []).append(label_of(machine))
+    return [
+        f"{first_few(labels, SHOWN_MAX)} {'is' if len(labels) == 1 else 'are'} refused: "
+        f"{one_line(reason)}"
+        for reason, labels in by_reason.items()
+    ]
+
+
+def _silent_text(away: list[NodeReport], reference: str) -> str:
     patterns = {
         next((pattern for pattern in machine.follows if follows((pattern,), reference)), reference)
         for machine in away

@@ -171,7 +171,13 @@ class _Waves:
         self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         away = await self._away_beside(readiness)
-        failure = request.demand.failure(str(name), len(reached), away)
+        meant = [  # a refused machine that no wave reaches is merely away
+            node
+            if any(is_in_wave(node, wave.tag) for wave in waves)
+            else replace(node, is_refused=False)
+            for node in away
+        ]
+        failure = request.demand.failure(str(name), len(reached), meant)
         await pointing.save_result(out, has_succeeded=failure is None)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT and failure is None}
         return finish(out, facts, away, str(name), failure)

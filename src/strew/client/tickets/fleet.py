@@ -42,6 +42,7 @@ from strew.limits.backoff import Backoff
 from strew.net.sockets.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.net.sockets.paths import connected, small_socket
+from strew.protocol_number import MismatchError
 from strew.security.access.confinement import Confinement
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -168,7 +169,8 @@ def fleet_settings(
 
 
 async def reach_sharer(ticket: Ticket, clients: Clients) -> Contact:
-    """The sharer at the first address of the ticket that answers. Raises UnavailableError."""
+    """The sharer at the first address of the ticket that answers. Raises UnavailableError
+    and MismatchError."""
     reached = await reach_member(ticket.addresses, ticket.artifact, clients)
     if isinstance(reached, Contact):
         return reached
@@ -217,11 +219,13 @@ async def reach_member(
     addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
 ) -> Contact | StrewError:
     """The member at the first address that answers. If none does, however often it is tried, the
-    error of the last attempt."""
+    error of the last attempt. Raises MismatchError."""
 
     async def attempt() -> Contact:
         if isinstance(reached := await _contact(addresses, artifact, clients, None), Contact):
             return reached
+        if isinstance(reached, MismatchError):
+            raise MismatchError(reached.other)
         raise _UnreachedError(reached.message)
 
     rule = Retry((_UnreachedError,), REACH_WITHIN_S, tries_min=REACH_TRIES, pauses=REACH_PAUSES)
@@ -297,4 +301,5 @@ async def _first(
         ):
             if (address := await ended) is not None:
                 return address
-    return errors.get(0) or UnavailableError("it has no address")
+    mismatches = (error for error in errors.values() if isinstance(error, MismatchError))
+    return next(mismatches, None) or errors.get(0) or UnavailableError("it has no address")

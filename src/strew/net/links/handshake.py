@@ -19,14 +19,18 @@ from strew.protocol.codec import (
     PREFACE,
     TYPE_HELLO,
     TYPE_PROOF,
+    TYPE_REFUSAL,
     FrameReader,
     Hello,
     decode_hello,
     encode_hello,
     frame,
 )
-from strew.protocol.messages import PROTOCOL_VERSION
+from strew.protocol_number import OWN, MismatchError, build_in
 from strew.security.access.wire import begins_link
+
+REFUSAL = frame(TYPE_REFUSAL, OWN.text.encode())
+"""What a listener sends after a MismatchError, so that the dialler can name both versions."""
 
 _DIALLER = b"peer-dialler"
 _LISTENER = b"peer-listener"
@@ -64,8 +68,8 @@ class Handshake:
         return PREFACE + frame(TYPE_HELLO, self._own_hello)
 
     def feed(self, data: bytes) -> bytes:
-        """Process received data and return the reply. ProtocolError: not a strew node, or another
-        protocol version. DeniedError: another fleet key."""
+        """Process received data and return the reply. ProtocolError: not a strew node.
+        MismatchError: another protocol. DeniedError: another fleet key."""
         if self._preface:
             head = min(len(self._preface), len(data))
             if data[:head] != self._preface[:head]:
@@ -82,6 +86,8 @@ class Handshake:
         return reply
 
     def _step(self, kind: int, body: bytes) -> bytes:
+        if kind == TYPE_REFUSAL and self._dialled:
+            raise MismatchError(build_in(body.decode("ascii", "replace")))
         if not begins_link(kind):
             raise ProtocolError(f"frame of type {kind} before the handshake ended")
         if kind == TYPE_HELLO and self.peer is None:
@@ -113,11 +119,6 @@ class Handshake:
         raise ProtocolError(f"frame of type {kind} unexpected in this step of the handshake")
 
     def _check(self, peer: Hello) -> None:
-        if peer.version != PROTOCOL_VERSION:
-            raise ProtocolError(
-                f"peer uses version {peer.version} of the peer protocol, this node version "
-                f"{PROTOCOL_VERSION}"
-            )
         if peer.node == self.own.node:
             raise ProtocolError("this is the node's own address")
         if self._dialled and peer.channel != self._channel:

@@ -10,10 +10,11 @@ from typing import Any
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import Secrets
-from strew.net.links.handshake import Handshake
+from strew.net.links.handshake import REFUSAL, Handshake
 from strew.net.sockets.countdown import Countdown
 from strew.net.sockets.paths import min_rtt_s
 from strew.protocol.codec import Hello
+from strew.protocol_number import MismatchError
 from strew.security.certificates.identity import require_certified
 
 HANDSHAKE_S = 10.0
@@ -66,6 +67,8 @@ class HandshakeProtocol(asyncio.Protocol):
             if self._handshake.peer is not None:
                 require_certified(self._transport, self._handshake.peer.node)
         except (ProtocolError, DeniedError) as error:
+            if isinstance(error, MismatchError) and not self._dialled:
+                self._transport.write(REFUSAL)
             self._fail(error)
             return
         if reply:

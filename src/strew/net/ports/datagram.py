@@ -42,6 +42,7 @@ from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCip
 from strew.net.sockets.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
+from strew.protocol_number import PROTOCOL
 
 STRANGER_PER_S = 50
 """Rate limit and burst for datagrams of one host without proof of the fleet key, per second. Lower:
@@ -72,10 +73,11 @@ Ancillary = list[tuple[int, int, bytes]]
 
 
 class Label(IntEnum):
-    """The first byte of a datagram. Its upper half is the version of the encrypted layout, 1."""
+    """The first byte of a datagram. Its upper half is the protocol, so those of another protocol
+    are dropped."""
 
-    GOSSIP = 0x11
-    DHT = 0x12
+    GOSSIP = PROTOCOL << 4 | 1
+    DHT = PROTOCOL << 4 | 2
     PLAIN = 0x64
     """`d`, the beginning of a bencoded dictionary. Not encrypted."""
 

@@ -54,7 +54,8 @@ from strew.net.sockets.paths import (
 )
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.hidden import NarrowPath
-from strew.protocol.messages import PROTOCOL_VERSION, PeerId
+from strew.protocol.messages import PeerId
+from strew.protocol_number import PROTOCOL
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.refusals import (
@@ -261,7 +262,7 @@ class Port:
     def _hello(self, session: str, channel: str, nonce: bytes) -> Hello:
         me = self._identity
         return Hello(
-            PROTOCOL_VERSION,
+            PROTOCOL,
             me.node,
             me.epoch,
             session,

@@ -39,6 +39,14 @@ KEY_EXCHANGE, POST_QUANTUM_SINCE = "prime256v1", (3, 5)
 certificates. Some systems prefer P-384, with which a handshake takes five times the processor time.
 From this version on OpenSSL chooses, so that its post-quantum key exchange is not lost."""
 
+_ASKED_FOR = "strew_server_name"
+
+
+def asked_for_derived(connection: ssl.SSLObject) -> bool:
+    """Whether the client of an accepted connection has asked for the derived certificate, as only
+    strew does."""
+    return getattr(connection, _ASKED_FOR, None) in (derived.ED25519_HOST, derived.P256_HOST)
+
 
 class _NamedConnection(ssl.SSLObject):
     host = ""
@@ -238,6 +246,7 @@ class Keyring:
     @cached_property
     def _unlocked_server(self) -> ssl.SSLContext:
         def choose(connection: ssl.SSLObject, name: str | None, _: object) -> None:
+            setattr(connection, _ASKED_FOR, name)
             if name == derived.P256_HOST or (name != derived.ED25519_HOST and self._own is None):
                 connection.context = self._p256_server
             elif name != derived.ED25519_HOST and self._own is not None:

@@ -11,6 +11,7 @@ import msgspec
 from strew.discovery.announce.records import NodeRecord
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
+from strew.protocol_number import PROTOCOL
 from strew.tracker.postgres.database import Database, notify
 from strew.tracker.sharing.shared_nodes import NodeRow, SharedNode, SharedNodes, shared_node
 
@@ -111,5 +112,7 @@ class NodeTable(SharedNodes):
         for writer, change, peer, record in found:
             self._read[writer] = max(change, self._read.get(writer, 0))
             with suppress(msgspec.DecodeError):  # the node's next announce replaces such a row
-                rows.append(NodeRow(writer, peer, _decoder.decode(record) if record else None))
+                node = _decoder.decode(record) if record else None
+                if node is None or node.protocol == PROTOCOL:
+                    rows.append(NodeRow(writer, peer, node))
         return rows

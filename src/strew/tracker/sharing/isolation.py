@@ -29,6 +29,7 @@ from strew.logs import Logger
 from strew.protocol.envelope import subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.records import Forgetting
+from strew.protocol_number import MismatchError
 from strew.tasks import Tasks, next_beat
 from strew.tracker.sharing.exchange import BEAT_S, RowExchange
 from strew.tracker.view.fleet import FleetView
@@ -101,6 +102,9 @@ class Isolation:
         """Raises CutOffError unless this tracker may decide."""
         await self._look()
         if self.is_cut_off:
+            for build in self._fleet.followers.refused().values():
+                mismatch = MismatchError(build, CUT_OFF)
+                raise CutOffError(mismatch.message, hint=mismatch.hint)
             raise CutOffError(
                 CUT_OFF,
                 hint="name another tracker with --at; if the others are gone for good, remove "

@@ -22,6 +22,7 @@ from strew.discovery.announce.registry import IDLE_INTERVAL_MAX_S, LEASE_INTERVA
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import ArtifactText, PatternText
 from strew.protocol.releases import Deployment
+from strew.protocol_number import PROTOCOL, UNNUMBERED
 from strew.telemetry.site_map import SiteLinks
 
 LEASE_S: Final = LEASE_INTERVALS * IDLE_INTERVAL_MAX_S
@@ -61,6 +62,8 @@ class SharedNode(msgspec.Struct, frozen=True, array_like=True):
     site_links: SiteLinks | None = None
     is_silent: bool = False
     seems_dead: bool = False
+    protocol: int = UNNUMBERED.protocol
+    """That of the node and its tracker. During an upgrade, two may share one database."""
 
     def as_seen(self, host: str, ahead_s: float) -> SharedNode:
         """The row for a tracker that reaches the node at `host`, and whose clock is ahead."""
@@ -208,6 +211,7 @@ def shared_node(record: NodeRecord, host: str) -> SharedNode:
         record.site_links,
         record.is_silent,
         record.seems_dead,
+        PROTOCOL,
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
@@ -174,6 +174,7 @@ class FleetView:
         self.on_departed: Callable[[PeerId], None] = lambda _: None
         """Called with each node of `mark_departed`."""
         self.reconnected_s = -math.inf
+        self.find_refused: Callable[[], Awaitable[None]] | None = None
         self.tracker_client: Callable[[], NodeClient | None] = lambda: None
         """At a plain node, the tracker to which it announces, while that runs."""
 
@@ -407,7 +408,7 @@ class FleetView:
         retired = {peer for peer in stopped if peer in followers.ephemeral}
         # a command may not have seen the failure before the goodbye
         retired -= {node.id for node in with_failed_hooks(followers.vanished(), self.index)}
-        retired.update(followers.removed)
+        retired.update(followers.removed, followers.refused())
         now, dead = self._clock(), followers.dead_since_s.items()
         dead_s = {peer: now - since_s for peer, since_s in dead if peer in followers.ephemeral}
         return Departures(tuple(sorted(stopped - retired)), tuple(sorted(retired)), dead_s)

@@ -8,6 +8,9 @@ trackers count too, and stay away until they are removed. An ephemeral machine i
 When it goes, it is remembered as *vanished* for an hour. Unless it has said goodbye, it is saved as
 being away, and `set_ephemeral` lets it vanish again after a restart.
 
+A machine that runs another protocol is away too, and is reported as *refused* with the reason. Its
+pods count as long as that lasts.
+
 The pods of a machine that is away count for PODS_AWAY_S. A machine that follows no name, or is
 ephemeral, is remembered only for its pods, and no longer than they count.
 
@@ -21,12 +24,13 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import takewhile
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from strew import clocks
 from strew.api.formats.values import NodeReport
+from strew.api.server.other_protocols import RefusedMachine
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.patterns import follower_of, follows
@@ -38,6 +42,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol.releases import Deployment, artifacts_of
+from strew.protocol_number import UNNUMBERED, Build
 from strew.tracker.view.follower_file import FollowerFile
 from strew.tracker.view.known_follower import KnownFollower
 from strew.tracker.view.recent_use import RecentUse
@@ -62,6 +67,18 @@ VANISHED_FOR_S: Final = 3600.0
 
 FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
+
+REFUSED_S: Final = 2.5 * COMES_BACK_S
+"""How long a machine counts as refused after it was heard. It may miss one announce. Higher:
+commands fail for longer after it was switched off."""
+
+
+class _Refusal(NamedTuple):
+    """A `machine` has shown another protocol at `at_s` of the steady clock."""
+
+    machine: KnownFollower
+    build: Build
+    at_s: float
 
 
 class Followers:
@@ -113,6 +130,7 @@ class Followers:
         """When followers began to seem dead, unless they have been heard since."""
         self.removed: BoundedMap[PeerId, None] = BoundedMap(AWAY_MAX)
         """The machines that were forgotten or evicted, unless they have come back."""
+        self._refusals: BoundedMap[PeerId, _Refusal] = BoundedMap(AWAY_MAX)
         self._recent_use = RecentUse()
         self._changes = 0
         """Counts the changes of machines that are here or away."""
@@ -293,6 +311,7 @@ class Followers:
         self._vacate(peer, known[peer])
         self._drop_away(peer)
         known.pop(peer, None)
+        self._refusals.pop(peer, None)
         self.removed[peer] = None
         self._gone.add(peer)
         self._changed()
@@ -314,7 +333,7 @@ class Followers:
         self, peer: PeerId, follower: KnownFollower, *, has_started: bool = False
     ) -> None:
         last = self._follower(peer) or follower
-        for absent in (self._returning, self._vanished, self.removed):
+        for absent in (self._returning, self._vanished, self.removed, self._refusals):
             absent.pop(peer, None)
         is_tracker = last.is_tracker or follower.is_tracker
         if last.volumes != follower.volumes:
@@ -437,8 +456,9 @@ class Followers:
         now, limit_s = self._clock(), min(PODS_AWAY_S, self._away_for_s)
         if self._steady() - self._started_s < limit_s:
             return
+        refused = self.refused()
         for peer, follower in [entry for entry in self._away.items() if entry[1].volumes]:
-            if abs(now - follower.heard_s) < limit_s:
+            if abs(now - follower.heard_s) < limit_s or peer in refused:
                 continue
             if follower.follows and follower.deployment is not None:
                 without = msgspec.structs.replace(follower.deployment, volumes=())
@@ -455,7 +475,35 @@ class Followers:
         now = self._clock()
         self._forget_old()
         absent = self._away | self._returning if returning else self._away
-        return [known.away_report(peer, now) for peer, known in absent.items() if known.port]
+        reports = {p: known.away_report(p, now) for p, known in absent.items() if known.port}
+        for peer in self.refused():
+            machine, build, _ = self._refusals[peer]
+            reports[peer] = absent.get(peer, machine).refused_report(peer, now, build)
+        return list(reports.values())
+
+    def on_refused(self, machine: RefusedMachine) -> None:
+        """Note that a machine runs another protocol. While it is here, that is outdated news."""
+        peer, (_, follows, name, build) = machine.peer, machine
+        if peer.id in self._announcing or peer.id in self._members:
+            return
+        if (waited := self._returning.pop(peer.id, None)) is not None:
+            self._depart(peer.id, waited)
+        earlier = self._refusals.get(peer.id)
+        known = earlier.machine if earlier else self.last_of(peer.id)
+        known = known or KnownFollower("", 0, (), heard_s=self._clock())
+        if earlier and build == UNNUMBERED:  # only an announce tells its version
+            build = earlier.build
+        known = msgspec.structs.replace(
+            known, host=peer.host, port=peer.port, zone=peer.zone, name=name or known.name
+        )
+        known = msgspec.structs.replace(known, follows=follows)
+        self._refusals[peer.id] = _Refusal(known, build, self._steady())
+        self._is_first &= not follows
+
+    def refused(self) -> dict[PeerId, Build]:
+        """The machines that run another protocol, and their builds."""
+        since_s = self._steady() - REFUSED_S
+        return {peer: one.build for peer, one in self._refusals.items() if one.at_s > since_s}
 
     def vanished(self) -> list[NodeReport]:
         """The ephemeral machines that have gone, and have no successor at their address."""

@@ -10,6 +10,7 @@ from strew.discovery.announce.protocol import MachineFacts
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Seconds
 from strew.protocol.releases import Deployment, Pods
+from strew.protocol_number import UNNUMBERED, Build, MismatchError
 
 
 class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,4 +68,13 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
             machine=MachineFacts(name=self.name),
             away_s=silent_s,
             is_tracker=self.is_tracker,
+        )
+
+    def refused_report(self, peer: PeerId, now: float, build: Build) -> NodeReport:
+        """The report of this machine while it runs another protocol."""
+        return replace(
+            self.away_report(peer, now),
+            machine=MachineFacts(name=self.name, version=build.version * (build != UNNUMBERED)),
+            trouble=str(MismatchError(build)),
+            is_refused=True,
         )

@@ -52,6 +52,7 @@ export function Machine({ subject }) {
           ${value.node ? `up for ${format.seconds(node.up_s)}` : html`<strong class="tone bad">away${node.away_s ? ` for ${format.seconds(node.away_s)}` : ""}</strong>`} ·${" "}
           node <code>${format.shortId(node.id)}</code>
         </p>
+        ${node.is_refused && html`<p class="why">${node.trouble}</p>`}
         ${value.why && html`<p class="why">${value.why}${value.remedy && html` <span class="remedy">${value.remedy}</span>`}</p>`}
         ${error && value === reported && html`<p class="partial">${error.message}: showing earlier data</p>`}
       </div>

@@ -1,0 +1,146 @@
+"""Recognises the requests of a strew with another protocol, and the machines that send them.
+
+The gate refuses these requests. Other programs send no number, and are served.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+from aiohttp import hdrs, web
+
+from strew.api.server.bodies import body_of
+from strew.discovery.announce.address import address_of
+from strew.discovery.announce.protocol import (
+    CONTROL_BODY_BYTES_MAX,
+    FOLLOWS_MAX,
+    MachineText,
+    Peer,
+    decoded,
+)
+from strew.discovery.gossip.protocol import is_unicast
+from strew.errors import ProtocolError
+from strew.fleet_key import Role
+from strew.protocol.publication import HostText, PatternText, PeerText, Port, ZoneText
+from strew.protocol_number import HEADER, PROTOCOL, UNNUMBERED, Build, build_in
+from strew.security.access.routes import PLAIN_WHEN_LOCKED, Pass, Route
+from strew.security.access.signing import SIGNATURE
+from strew.security.certificates.identity import CERTIFIED, require_certified
+from strew.security.certificates.keyring import asked_for_derived
+
+_AIOHTTP: Final = re.compile(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
+
+_FOR_ALL: Final = PLAIN_WHEN_LOCKED | {"metrics", "targets"}
+"""The operations that answer any protocol. A client needs the first ones to sign a request."""
+
+_OWN_OPERATIONS: Final = frozenset(("join-challenge", "take"))
+"""Besides those of Pass.JOIN, the operations that only strew can use."""
+
+_Patterns = Annotated[tuple[PatternText, ...], msgspec.Meta(max_length=FOLLOWS_MAX)]
+
+
+class RefusedMachine(NamedTuple):
+    """A machine of the fleet that has another protocol. `name` is its host name, or empty."""
+
+    peer: Peer
+    follows: tuple[str, ...]
+    name: str
+    build: Build
+
+
+def other_build(
+    row: Route, request: web.Request, by_key: Callable[[], Role | None], *, is_ticket: bool
+) -> Build | None:
+    """The build of a caller that must be refused for its protocol. `by_key` gives the role of its
+    bearer token, if that follows from the fleet key."""
+    if row.op in _FOR_ALL or row.admits is Pass.MIRROR:
+        return None
+    if HEADER in request.headers:
+        build = build_in(request.headers[HEADER])
+        return build if build.protocol != PROTOCOL else None
+    is_aiohttp = _AIOHTTP.fullmatch(request.headers.get(hdrs.USER_AGENT, ""))
+    if is_aiohttp and row.admits is not Pass.FILES:
+        return UNNUMBERED if is_ticket or _acts_like_strew(row, request, by_key()) else None
+    return None
+
+
+def _acts_like_strew(row: Route, request: web.Request, by_key: Role | None) -> bool:
+    """Whether a client of aiohttp does what the manual tells no other program to do. Those sign
+    only plain requests, and have no token of the fleet key but the one to read."""
+    if (tls := request.get_extra_info("ssl_object")) is None:
+        return False
+    if row.admits is Pass.JOIN or row.op in _OWN_OPERATIONS or SIGNATURE in request.headers:
+        return True
+    if by_key is not Role.READ:
+        return by_key is not None
+    certified = request.get_extra_info(CERTIFIED)
+    return asked_for_derived(tls) or (certified is not None and certified.is_node)
+
+
+# --- the fields that all protocols share ---------------------------------------------------------
+
+
+class _Machine(msgspec.Struct):
+    name: MachineText = ""
+    version: MachineText = ""
+
+
+class _Announce(msgspec.Struct):
+    node: PeerText
+    port: Port
+    zone: ZoneText = ""
+    follows: _Patterns = ()
+    host: HostText = ""
+    leaving: bool = False
+    machine: _Machine | None = None
+
+
+class _Member(msgspec.Struct, array_like=True):
+    tag: int
+    id: PeerText
+    host: HostText
+    port: Port
+    zone: ZoneText = ""
+    follows: _Patterns = ()
+
+
+class _Exchange(msgspec.Struct, array_like=True):
+    tag: int
+    sender: _Member
+
+
+_announce_decoder: Final = msgspec.json.Decoder(_Announce)
+
+
+async def machine_in(row: Route, request: web.Request, build: Build) -> RefusedMachine | None:
+    """The machine that has sent an announce or begun an exchange; None for any other request, and
+    for a machine that leaves. Raises ProtocolError, and DeniedError if the certificate is not that
+    machine's."""
+    if row.op not in ("announce", "gossip"):
+        return None
+    body = await body_of(request, CONTROL_BODY_BYTES_MAX)
+    found = _announcer(body, request, build) if row.op == "announce" else _member(body, build)
+    if found is None or not is_unicast(found.peer.host):
+        return None
+    require_certified(request.transport, found.peer.id)
+    return found
+
+
+def _announcer(body: bytes, request: web.Request, build: Build) -> RefusedMachine | None:
+    said = decoded(body, _announce_decoder, "announce")
+    reached = request.get_extra_info("sockname", ("",))[0]
+    host, machine = address_of(request.remote or "", said.host, reached), said.machine or _Machine()
+    build = build._replace(version=machine.version or build.version)
+    peer = Peer(said.node, host, said.port, said.zone)
+    return None if said.leaving else RefusedMachine(peer, said.follows, machine.name, build)
+
+
+def _member(body: bytes, build: Build) -> RefusedMachine:
+    try:
+        said = msgspec.msgpack.decode(body, type=_Exchange).sender
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProtocolError(f"bad exchange: {error}") from None
+    return RefusedMachine(Peer(said.id, said.host, said.port, said.zone), said.follows, "", build)
