@@ -43,6 +43,7 @@ ONSETS: dict[str, dict[str, tuple[float, float, float, float]]] = {
     "StrewTransferStalled": {
         "strew_transfers_active": (1, 0, 1, 0),
         "strew_transfers_paused": (0, 0, 0, 0),
+        "strew_transfers_local": (0, 0, 0, 0),
         'strew_chunk_bytes_received_total{source="near"}': (0, 1e6, 1.2e8, 0),
     },
     "StrewTransferPaused": {"strew_transfers_paused": (0, 0, 1, 0)},

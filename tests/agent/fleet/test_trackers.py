@@ -13,11 +13,12 @@ from msgspec import structs
 from strew.agent.fleet import trackers
 from strew.agent.fleet.trackers import JOINED_FILE
 from strew.api.formats.problem import CONTENT_TYPE, Problem
+from strew.content.reference import Address
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
 from strew.security.access.signing import REPLAY_NONCE
 from strew.store.disk import DiskStore
-from tests.agent.gossiping_fleet import until
+from tests.agent.gossiping_fleet import member, until
 from tests.agent.roles import running_node
 from tests.support.node_settings import KEY, settings_in
 from tests.tracker.served import KEY as TRACKER_KEY
@@ -123,6 +124,14 @@ async def test_of_trackers_with_the_same_names_a_node_listens_to_the_one_that_an
 
 
 @pytest.mark.usefixtures("impatient")
+async def test_a_node_that_joins_a_node_learns_that_there_is_no_tracker(tmp_path: Path) -> None:
+    async with (
+        member(tmp_path / "first") as first,
+        member(tmp_path / "second", join=(Address(*first.address),)) as second,
+    ):
+        await until(lambda: second.trackers.are_none)
+
+
 async def test_a_node_listens_to_others_if_its_tracker_only_takes_announces(tmp_path: Path) -> None:
     store = DiskStore(tmp_path / "node")
     async with served() as first, served() as other:

@@ -7,7 +7,7 @@ from typing import Protocol
 from aiohttp import web
 
 from strew.api.formats.values import MachineView
-from strew.api.server.events import EventFeed, kinds_of, stream
+from strew.api.server.events import READERS, EventFeed, kinds_of, stream
 from strew.api.server.gate import Handler, limit_of_caller
 from strew.api.server.loop_turns import LongWorkQueue, encoding_with, send_json
 from strew.api.server.responses import json_response
@@ -68,7 +68,7 @@ class ProgressHandlers:
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Answer with the event stream. A node that takes this process for a tracker asks for
         publications only; the error tells it to use gossip."""
-        if not self._has_publications and kinds_of(request) == {"publication"}:
+        if not self._has_publications and kinds_of(request) - {READERS} == {"publication"}:
             raise NotFoundError("this node is no tracker: names come by gossip")
         limit = limit_of_caller()
         return await stream(self._feed, request, limit.has_event if limit is not None else None)
