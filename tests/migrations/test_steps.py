@@ -15,6 +15,7 @@ from strew.migrations import folder, postgres
 from strew.security.access.tokens import Fault
 from strew.security.fleet_state import state_in
 from strew.security.vault import Vault
+from strew.store.cache import spool
 from strew.store.disk import DiskStore, require_current_format
 from strew.store.system.folder_format import FIRST_FORMAT, FORMAT, format_of
 from strew.tracker.recordings.recording_files import RecordingFiles
@@ -148,6 +149,7 @@ def is_killed(data: Path, call: str, number: int) -> bool:
     if not (pid := os.fork()):
         code = 1
         try:
+            spool._OWN_PREFIX = "spool-killed-"  # a new process has its own
             forks.attach(tracer)
             require_current_format(data)
             code = 0

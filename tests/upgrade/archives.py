@@ -38,6 +38,7 @@ def relocate(folder: Path, made_in: bytes, renamed: dict[bytes, bytes]) -> None:
     had; `renamed` are parts below that. Paths without `made_in` stay."""
     for index in folder.rglob("index.sqlite"):
         with closing(sqlite3.connect(index)) as database, database:
+            database.execute("PRAGMA synchronous=OFF")
             for table, column in (("artifacts", "root"), ("mounts", "folder")):
                 if not database.execute(f"PRAGMA table_info({table})").fetchall():
                     continue
@@ -66,6 +67,7 @@ def renumber(folder: Path, inodes: dict[str, int]) -> None:
         os.rename(path, renamed(path))
     for index in folder.rglob("index.sqlite"):
         with closing(sqlite3.connect(index)) as database, database:
+            database.execute("PRAGMA synchronous=OFF")
             database.row_factory = sqlite3.Row
             for row in database.execute("SELECT * FROM artifacts").fetchall():
                 words = array("Q", row["signatures"])

@@ -119,7 +119,7 @@ def test_a_certificate_tells_a_backup_of_all_earlier_uses(
     assert not backup.enrol(token) and backup.uses() == [3]
 
 
-def test_entries_of_released_trackers_count_and_erase_no_number(
+def test_entries_without_their_use_count_and_erase_no_number(
     pair: tuple[Tracker, Tracker, str],
 ) -> None:
     one, other, token = pair

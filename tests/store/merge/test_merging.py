@@ -17,10 +17,9 @@ from strew.packing.bases import key_of
 from strew.store.chunks.placement import Placement
 from strew.store.disk import DiskStore
 from strew.store.merge import merging
-from strew.store.merge.rules import MergeRules
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.system.signatures import signature_of
-from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact, mark_at
+from strew.store.target.mark import UNFINISHED, Mark, MarkedArtifact, _decoded, mark_at
 from tests.store.merges import after_a_tick, edit_unnoticed, merge, picture, texts, write
 
 pytestmark = pytest.mark.usefixtures("no_flushes")
@@ -296,10 +295,12 @@ def test_a_name_deletes_nothing_that_came_in_another_way(source, target, other: 
     ("record", "aside"),
     [(("model", "id"), ""), (("model", UNFINISHED), "1"), (("-", "id"), "1"), ((), "1")],
 )
-def test_a_name_updates_the_folder_of_a_released_version(source, target, record, aside) -> None:
+def test_a_name_updates_a_folder_whose_mark_has_a_short_record(
+    source, target, record, aside
+) -> None:
     merge(version(source, "same", "1"), target)
     mark = mark_at(str(target))
-    mark.record = MarkedArtifact(*record)
+    mark.record = _decoded(msgspec.msgpack.encode(record))
     TargetPaths.of(target, is_tree=True).write_mark(mark)
     for step in "23":
         merge(version(source, "same", step), target, name_digest="model")
@@ -357,21 +358,6 @@ def test_a_file_that_appears_after_the_plan_is_kept_and_named(source, target, mo
     monkeypatch.setattr(merging.Merging, "carry_out", late)
     assert "kept 1 file ('a')" in merge(source, write(target, {"log": "mine"})).notes
     assert kept(target) == {"a": "late"}
-
-
-def test_a_mark_gives_released_versions_no_source_to_match(source: Path, target: Path) -> None:
-    """They delete if the first field is their digest. For a download of the same artifact by its
-    id, they take any first field for theirs."""
-    merge(source, target)
-    assert mark_at(str(target)).record.for_released == "-"
-    (source / "a").unlink()
-    merge(source, target, deletes="none")
-    assert mark_at(str(target)).record.for_released == ""
-
-
-def test_the_rules_in_the_order_of_a_released_sender_are_read() -> None:
-    order = b'{"source": "0123456789abcdef", "deletes": "none"}'
-    assert msgspec.json.decode(order, type=MergeRules) == MergeRules(deletes="none")
 
 
 def test_an_empty_source_removes_nothing(source: Path, target: Path) -> None:

@@ -37,10 +37,10 @@ def test_long_names_are_cut_between_letters(letter: str, start: int) -> None:
 
 
 @pytest.mark.slow
-def test_what_a_released_version_called_a_mark_is_found(
+def test_a_mark_with_a_name_of_the_first_format_is_found(
     origin: MemoryStore, tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It cut names at any byte. Of 700 files the mark is a file: without it they are a user's."""
+    """That cut names at any byte. Of 700 files the mark is a file: without it they are a user's."""
     name = "\u8aac\u660e" * 41 + "x"
     versions = []
     for number in range(3):

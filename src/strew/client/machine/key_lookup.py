@@ -55,7 +55,7 @@ def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
         folders = [folder for folder in folders if folder in default_folders()]
     if settings.data is not None:
         folders.append(settings.data)
-    if any(map(is_local, towards)):  # older releases do not record their address
+    if any(map(is_local, towards)):  # a process that is starting has not recorded its address
         folders += default_folders()
     for folder in folders:
         key = key_of_process(folder)

@@ -96,7 +96,7 @@ class ChangeSet:
         """1 for each entry that is strew's afterwards."""
         has_files = any(entry.kind != "dir" for entry in version.entries)
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
-        earlier = mark.record.installed_by if mark.record.artifact == version.id else ""
+        earlier = mark.record.name_digest if mark.record.artifact == version.id else ""
         self.name_digest = (rules.name_digest or earlier) if survey.is_tree else ""
         """The name for the next mark. A repair has none of its own, and keeps the earlier one."""
         self.own_folders = OwnFolders()
@@ -168,9 +168,7 @@ class ChangeSet:
     def record(self) -> MarkedArtifact:
         """The record of the next mark."""
         raw = self._version.raw if self.rules.keeps_manifest and self.survey.is_tree else b""
-        return MarkedArtifact.of(
-            self._version.id, self.name_digest, raw, has_earlier_files=bool(self.staying)
-        )
+        return MarkedArtifact.of(self._version.id, self.name_digest, raw)
 
     @property
     def is_marked(self) -> bool:

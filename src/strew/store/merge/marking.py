@@ -19,7 +19,7 @@ def unfinished_mark(changes: ChangeSet) -> Mark:
     """The mark while files are renamed. It has those of both versions."""
     old, entries = changes.survey.mark, changes.survey.version.entries
     mark = old.copy() if old else Mark()
-    has_one_name = not old or old.record.installed_by == changes.name_digest
+    has_one_name = not old or old.record.name_digest == changes.name_digest
     mark.record = MarkedArtifact.of(UNFINISHED, changes.name_digest if has_one_name else "")
     _add(mark, changes, ((index, entries[index]) for index in changes.new))
     return mark

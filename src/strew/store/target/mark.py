@@ -10,17 +10,19 @@ It is an extended attribute of the installed file or folder, set before the swap
 appear in one step. If the file system has no attributes (FAT, SMB) or the mark is too large (4 KiB
 on ext4, about 160 files), it is a hidden file beside the target, with the inode in its name.
 
-A mark also has hashes of the artifact's id and of the name with which it was published, unless it
-is from a version before 0.2.0.
+A mark also has hashes of the artifact's id and of the name with which it was published.
 
 The mark of a command (strew.store.merge) also has hashes of the files and folders that were there
-already, and ends with a `MarkedArtifact`. Released versions take that for more hashes, which match
-nothing. If that record has a name, all of strew's files came by `get` of this name, except those
-whose paths the mark has as foreign.
+already, and ends with a `MarkedArtifact`. If that record has a name, all of strew's files came by
+`get` of this name, except those whose paths the mark has as foreign.
 
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
-is the same. The inodes are others then, also that of the target, so they are not compared. The
-marks of version 0.3.0 and earlier may lack inodes and the ctime, and have no permissions."""
+is the same. The inodes are others then, also that of the target, so they are not compared.
+
+No migration reaches a mark, so all formats are read. Format 1 has BLAKE2 hashes, and format 2 those
+of SHA-256. A mark of either may lack the id, the name, the inodes, the ctime and the permissions.
+The short form of the record has three fields, and the name in the first. The long form, which is
+written, has the name in the fourth."""
 
 from __future__ import annotations
 
@@ -94,37 +96,19 @@ _LENGTH_BYTES = {_TEXT_8: 1, 0xC4: 1, 0xC5: 2, _BYTES_32: 4}
 class MarkedArtifact(NamedTuple):
     """The artifact that a target has. Each field is empty if it is not known."""
 
-    for_released: str = ""
-    """Released versions keep a digest of the source here, and delete files if theirs is equal."""
     artifact: str = ""
     manifest: bytes = b""
     name_digest: str = ""
+    """The digest of the name by which the files came."""
     changed_ns: str = ""
     """The ctime up to which files are as the mark has them."""
     runs: bytes = b""
-    """The digests of strew.store.merge.runs, which released versions ignore."""
+    """The digests of strew.store.merge.runs."""
 
     @classmethod
-    def of(
-        cls,
-        artifact: str,
-        name_digest: str,
-        manifest: bytes = b"",
-        *,
-        has_earlier_files: bool = False,
-    ) -> MarkedArtifact:
-        """A record with which released versions keep files aside. They take "-" for another source,
-        unless they fetch this very artifact by its id. They would then delete the files that stay
-        of earlier versions, so a mark with such files names no source."""
-        manifest = manifest if len(manifest) <= MANIFEST_BYTES_MAX else b""
-        return cls("" if has_earlier_files else "-", artifact, manifest, name_digest)
-
-    @property
-    def installed_by(self) -> str:
-        """The digest of the name by which the files came; empty if there is none. The unfinished
-        mark of a released version has the earlier source, whatever the new files came from."""
-        is_released = self.for_released not in ("", "-") and self.artifact != UNFINISHED
-        return self.for_released if is_released else self.name_digest
+    def of(cls, artifact: str, name_digest: str, manifest: bytes = b"") -> MarkedArtifact:
+        """A record with the manifest, unless that is too large."""
+        return cls(artifact, manifest if len(manifest) <= MANIFEST_BYTES_MAX else b"", name_digest)
 
 
 class Mark:
@@ -136,7 +120,7 @@ class Mark:
     def __init__(self, stamps: Iterable[int] = ()) -> None:
         self.header = _HEADER
         self.has_inodes = True
-        """False for a mark that was copied, and for some of version 0.3.0 and earlier."""
+        """False for a mark that was copied, or that has none."""
         # A set would take eight times as much memory: trees have millions of files.
         self._stamps, self._is_sorted = array("Q", stamps), False
         self._accepted: set[int] = set()
@@ -266,7 +250,7 @@ class Mark:
 
     def came_by(self, name_digest: str, path: str) -> bool:
         """Whether a file or link of strew's was installed for a version of this name."""
-        is_same_name = bool(name_digest) and name_digest == self.record.installed_by
+        is_same_name = bool(name_digest) and name_digest == self.record.name_digest
         return is_same_name and not self._has(self._stamp("foreign", path))
 
     def knows_file(self, path: str, status: os.stat_result) -> bool:
@@ -492,8 +476,9 @@ def _encoded(record: MarkedArtifact) -> bytes:
     """The end of a mark with this record, in whole words."""
     if record == MarkedArtifact():
         return b""
-    raw = bytes([_ARRAY + len(record)])
-    for field in record:
+    fields = ("", *record)
+    raw = bytes([_ARRAY + len(fields)])
+    for field in fields:
         data, kind = (field.encode(), _TEXT_8) if isinstance(field, str) else (field, _BYTES_32)
         raw += bytes([kind]) + len(data).to_bytes(_LENGTH_BYTES[kind], "big") + data
     return bytes(-len(raw) % 8) + raw + len(raw).to_bytes(8, "little") + _RECORD_END
@@ -501,7 +486,7 @@ def _encoded(record: MarkedArtifact) -> bytes:
 
 def _decoded(raw: bytes) -> MarkedArtifact:
     """Raises LookupError or ValueError if the record is damaged."""
-    fields, start = [b""] * len(MarkedArtifact._fields), 1
+    fields, start = [b""] * (1 + len(MarkedArtifact._fields)), 1
     for number in range(min(raw[0] - _ARRAY, len(fields))):
         kind, start = raw[start], start + 1
         if not 0 <= (length := kind - _SHORT_TEXT) < 32:
@@ -510,10 +495,11 @@ def _decoded(raw: bytes) -> MarkedArtifact:
         fields[number], start = raw[start : start + length], start + length
     if start > len(raw):
         raise ValueError("the record is cut off")
-    source, artifact, manifest, name, time, runs = fields
-    return MarkedArtifact(
-        source.decode(), artifact.decode(), manifest, name.decode(), time.decode(), runs
-    )
+    first, artifact, manifest, name, time, runs = fields
+    # an unfinished short record has the earlier name, whatever the new files came from
+    if first not in (b"", b"-") and artifact != UNFINISHED.encode():
+        name = first
+    return MarkedArtifact(artifact.decode(), manifest, name.decode(), time.decode(), runs)
 
 
 def _split(content: bytes) -> tuple[bytes, MarkedArtifact]:
