@@ -130,6 +130,18 @@ def test_no_route_tells_of_another_name(limited: Limited, process: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.guard("security hole")
+@pytest.mark.parametrize("process", ["serve", "node"])
+def test_a_filter_by_name_finds_only_what_it_can_read(limited: Limited, process: str) -> None:
+    names = limited.json(process, "names?name=app:*")
+    assert {record["reference"].partition(":")[0] for record in names} == {"app"}
+    rows = limited.json(process, "releases?rows=1&name=app")["rows"]
+    assert {row["name"] for row in rows} == {"app"}
+    assert limited.json(process, "names?name=secret:*") == []
+    assert limited.json(process, "releases?rows=1&name=secret") == {"rows": [], "total": 0}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("process", ["serve", "node"])
 def test_what_it_can_read_is_whole(limited: Limited, process: str) -> None:
     assert [row["reference"] for row in limited.json(process, "names")] == ["app:1", "app:both"]

@@ -625,7 +625,9 @@ class Gate:
             limit = Limit(patterns, self.names, self.upcoming, files_token)
             in_path = request.match_info.get("id")
             artifact = parse_artifact_id(in_path) if in_path is not None else None
-            limit.check(row.op, artifact, named_in(request))
+            # in the query of a list, `name` is only a filter, and the answer is cut as any other
+            is_about_name = row.scoped or "name" in request.match_info
+            limit.check(row.op, artifact, named_in(request) if is_about_name else None)
             _limit.set(limit)
 
     # --- answers ---------------------------------------------------------------------------------
