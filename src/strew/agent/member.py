@@ -77,7 +77,7 @@ def member_core(
 ) -> Core:
     """Build the core of a process from its data folder. Raises ConfigurationError or DiskError."""
     folder, is_strict = settings.data_folder, settings.profile == "strict"
-    peer = peer_id_in(folder)  # first, because it gives a new folder its state
+    peer = peer_id_in(folder)
     protection = Protection(
         key, trusting, hand_made_for(settings), folder, is_strict=is_strict, holding=holding
     )

@@ -5,5 +5,5 @@
 * `publication`: the record of a published name, and types that are shared with HTTP and gossip.
 * `releases`: which version of a name is active on a machine.
 
-README.md in this folder has the wire format and the rules of compatibility.
+README.md in this folder has the wire format.
 """

@@ -53,7 +53,7 @@ def test_a_lock_lists_tokens_without_a_pin_and_their_refusal_says_why(virtual: W
         Host(virtual, "reader", STREW_TOKEN=read).run("get", "secret-app:1"),
         Host(virtual, "new", STREW_JOIN_TOKEN=join).run("node", f"--join={FIRST}"),
     ):
-        assert done.code == 6 and "earlier version" in done.out, done.out
+        assert done.code == 6 and "without a pin" in done.out, done.out
 
 
 @pytest.mark.slow

@@ -210,7 +210,7 @@ def check_functions(host: Host, role: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("Only a publish token of this release gets the fleet key")
+@pytest.mark.guard("Only a publish token gets the fleet key")
 def test_only_a_new_publish_token_gets_the_fleet_key(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve")
     earlier = tracker.token("publish")

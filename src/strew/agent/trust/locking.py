@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING
 
 from strew import clocks
@@ -17,6 +17,7 @@ from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
 from strew.content.reference import FLEET_NAME
 from strew.discovery.announce.naming import withdrawal_of
+from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import DiskError, NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.envelope import reference_for
@@ -87,7 +88,7 @@ class Locking:
         if self._protection.is_locked:
             return StateReport(state="locked")
         nodes = *self._fleet.nodes(), *self._fleet.away(returning=True)
-        clients = self._callers.shut_out(clocks.monotonic_s(), _up_s(nodes))
+        clients = self._callers.shut_out(clocks.monotonic_s(), {node.host for node in nodes})
         plain = tuple(f"{program} at {host}" for host, program, way in clients if way == "plain")
         return StateReport(state=self._protection.state, in_clear=plain)
 
@@ -106,7 +107,7 @@ class Locking:
         signer = self._signer()
         if not protection.is_locked:
             nodes = await self._machines()
-            silent = [node.id for node in nodes if node.machine is None]
+            silent = [node.id for node in nodes if _reported(node) is None]
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
         if not request.dry_run and (request.force or not shut_out):
@@ -127,8 +128,7 @@ class Locking:
         while self._issuer is not None and clocks.monotonic_s() < end_s:
             await asyncio.sleep(ENROL_LOOK_S)
             nodes = await self._fleet.deployments(self._clients)
-            machines = [node.machine for node in nodes if node.machine is not None]
-            if all(machine.certified for machine in machines):
+            if all(machine.certified for machine in filter(None, map(_reported, nodes))):
                 return
 
     async def _replace_authority(self, request: StateRequest) -> StateReport:
@@ -205,7 +205,9 @@ class Locking:
         for node in nodes:
             if node.id != self._peer and (reason := _obstacle(node, signer, enrolled)):
                 yield ShutOut("machine", _name_of(node), node.host, reason)
-        for host, program, way in self._callers.shut_out(clocks.monotonic_s(), _up_s(nodes)):
+        for host, program, way in self._callers.shut_out(
+            clocks.monotonic_s(), {node.host for node in nodes}
+        ):
             yield ShutOut("client", program, host, _CLIENTS[way])
         for token in self._vault.records():
             if _lacks_pin(token):
@@ -220,12 +222,11 @@ class Locking:
 
 
 def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> Iterator[ShutOut]:
-    """The machines that would not get a new authority now. One whose last request for a
-    certificate had no host name is not known to be able to."""
-    able = {holder.node for holder in holders if holder.name}
+    """The machines that would not get a new authority now."""
+    able = {holder.node for holder in holders}
     for node in nodes:
         if node.id not in able and (node.machine is not None or node.away_s):
-            reason = "has not renewed its certificate at this tracker: start it, or see its log"
+            reason = "has not enrolled: see its log"
             yield ShutOut("machine", _name_of(node), node.host, reason)
     present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}
     for holder in holders:
@@ -235,6 +236,11 @@ def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> 
                 f"'strew evict {holder.node[:12]}'"  # a new installation may have its name
             )
             yield ShutOut("machine", holder.name or holder.node[:12], holder.source, reason)
+
+
+def _reported(node: NodeReport) -> MachineFacts | None:
+    """The facts that a machine has reported. Of one that is away, only the name is known."""
+    return node.machine if node.machine is not None and node.machine.wire else None
 
 
 def _name_of(node: NodeReport) -> str:
@@ -247,18 +253,9 @@ def _lacks_pin(token: Record) -> bool:
     return not (token.pinned or token.is_owners) and token.state(clocks.unix_s()) == "live"
 
 
-def _up_s(nodes: Iterable[NodeReport]) -> dict[str, float]:
-    """For how long the youngest node at each address has run, or has been away."""
-    up_s: dict[str, float] = {}
-    for node in nodes:
-        since_s = node.away_s or node.up_s
-        up_s[node.host] = min(since_s, up_s.get(node.host, since_s))
-    return up_s
-
-
 def _obstacle(node: NodeReport, signer: PublicKey, enrolled: set[PeerId]) -> str:
     """Why a machine could not follow a lock; empty if it can."""
-    machine = node.machine
+    machine = _reported(node)
     if machine is None:
         if node.id in enrolled:
             return ""

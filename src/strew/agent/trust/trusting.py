@@ -167,8 +167,8 @@ class Trusting:
         return [anchor for anchor in anchors if anchor.key.id not in self.trust.revoked]
 
     def adopt(self, publication: Publication) -> Publication:
-        """Sign a saved name that has no signature, as old versions of strew wrote them, if the
-        signature of any member suffices. All members make the same signature."""
+        """Sign a saved name that has no signature, if the signature of any member suffices.
+        All members make the same signature."""
         if publication.signatures or self.trust.anchors:
             return publication
         return self.signatory.sign(publication, publication.published_s)

@@ -3,7 +3,7 @@
 They are known by their address and program. This module has no clock: callers pass `now`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container
 from typing import Final, Literal
 
 from strew.limits.bounded import BoundedMap
@@ -36,22 +36,17 @@ class Callers:
     def forget_node(self, host: str) -> None:
         """Forget the requests that may have been those of a node which has left this address."""
         self._last_s.pop((host, OWN_PROGRAM, "key"), None)
-        self._last_s.pop((host, OWN_PROGRAM, "plain"), None)
 
-    def shut_out(
-        self, now: float, nodes_up_s: Mapping[str, float]
-    ) -> list[tuple[str, str, AccessMethod]]:
-        """The address, program and method of each client that a lock would shut out. `nodes_up_s`
-        says by address for how long a node has run: what came from there before was its
-        predecessor, and commands there can use its certificate."""
+    def shut_out(self, now: float, nodes: Container[str]) -> list[tuple[str, str, AccessMethod]]:
+        """The address, program and method of each client that a lock would shut out. Commands at
+        the addresses of `nodes` can use the certificates there."""
         found = []
         for (host, program, method), at_s in self._last_s.items():
             token_s = self._last_s.get((host, program, "token"), -RECENT_S)
             if method == "key":  # a command that has a token reads with the fleet key
-                is_mended = host in nodes_up_s or now - token_s < RECENT_S
+                is_mended = host in nodes or now - token_s < RECENT_S
             else:
-                was_node = method == "plain" and now - at_s > nodes_up_s.get(host, RECENT_S)
-                is_mended = was_node or token_s >= at_s
+                is_mended = token_s >= at_s
             if not is_mended and now - at_s < RECENT_S:
                 found.append((host, program, method))
         return found

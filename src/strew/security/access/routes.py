@@ -55,7 +55,7 @@ class Route(msgspec.Struct, frozen=True):
     """The response may stay open for long; its duration is not measured."""
     scoped: bool = False
     """Whether the route acts on a name that must be within the token's scope: the one in the path,
-    or `name` in the query. Older clients do not send the latter."""
+    or `name` in the query. The latter is optional."""
     forgets: bool = False
     """Whether the route also admits role admin, if the name is that of the record which forgets a
     machine."""
@@ -66,8 +66,8 @@ class Route(msgspec.Struct, frozen=True):
     @property
     def signed(self) -> bool:
         """Whether requests must be signed, because they may change something; see
-        strew.security.access.signing. Bearer tokens are also accepted over TLS, and from older
-        clients unless the setting `signed-requests` is on."""
+        strew.security.access.signing. Bearer tokens are also accepted over TLS, and without it
+        unless the setting `signed-requests` is on."""
         return isinstance(self.admits, frozenset) and Role.READ not in self.admits
 
 
