@@ -222,7 +222,7 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
                     imported |= {alias.name.partition(".")[0] for alias in node.names}
                 elif isinstance(node, ast.ImportFrom):
                     imported.add(str(node.module).partition(".")[0])
-    optional = {"cyclopts", "opentelemetry", "psycopg", "backports", "compression"}
+    optional = {"cyclopts", "rich", "opentelemetry", "psycopg", "backports", "compression"}
     assert imported - sys.stdlib_module_names - optional <= tops
     assert not tops & {
         "cyclopts",

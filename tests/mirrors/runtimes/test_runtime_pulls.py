@@ -277,6 +277,19 @@ def test_doctor_pulls_by_ctr_where_cri_is_off(tmp_path: Path, front: Front) -> N
 
 
 @pytest.mark.slow
+def test_doctor_says_that_it_cannot_ask_cri_without_the_extra(tmp_path: Path, front: Front) -> None:
+    (tmp_path / "grpc.py").write_text("raise ModuleNotFoundError(name='grpc')")
+    with machine(tmp_path) as host:
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.mirror("install", "containerd")
+        host.containerd()
+        host.env["PYTHONPATH"] = f"{tmp_path}:{host.env['PYTHONPATH']}"
+        warning, pull = host.doctor()["containerd"].splitlines()
+        assert warning.startswith("warning: pulls of the kubelet are not checked, as grpcio")
+        assert pull.startswith("ok: ctr pulled a test image through")
+
+
+@pytest.mark.slow
 def test_doctor_pulls_by_podman_where_skopeo_is_missing(tmp_path: Path, front: Front) -> None:
     with machine(tmp_path) as host:
         host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)

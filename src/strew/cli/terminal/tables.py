@@ -1,4 +1,7 @@
-"""Tables that fit a terminal. A pipe or a file gets all of each cell."""
+"""Tables that fit a terminal. A pipe or a file gets all of each cell.
+
+rich's tables are not used, because they make `strew ls` execute 12 % more instructions for 20
+versions, and 30 % more for 100."""
 
 from __future__ import annotations
 

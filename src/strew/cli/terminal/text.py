@@ -1,7 +1,6 @@
 """Text for terminals: widths in columns, bars and colours."""
 
 import os
-import unicodedata
 from collections.abc import Mapping, Sequence
 from typing import Literal, TextIO
 
@@ -32,13 +31,9 @@ def columns_of(text: str) -> int:
     """Width in columns: two for a wide character, none for a combining one."""
     if text.isascii():
         return len(text)
-    return sum(map(_columns, text))
+    from rich.cells import cell_len  # the bundle of cp has no rich, and its hosts draw nothing
 
-
-def _columns(character: str) -> int:
-    if unicodedata.combining(character):
-        return 0
-    return 2 if unicodedata.east_asian_width(character) in "WF" else 1
+    return cell_len(text)
 
 
 def cut(text: str, columns: int) -> str:
@@ -47,13 +42,9 @@ def cut(text: str, columns: int) -> str:
         return text
     if columns < 1:
         return ""
-    kept, used = "", 0
-    for character in text:
-        used += _columns(character)
-        if used > columns - 1:
-            break
-        kept += character
-    return kept.rstrip() + "…"
+    from rich.cells import set_cell_size
+
+    return set_cell_size(text, columns - 1).rstrip() + "…"
 
 
 def padded(text: str, columns: int, *, right: bool = False) -> str:
