@@ -254,7 +254,7 @@ class Tracker(NodeClient):
         return NodeSnapshot(id="0" * 32)
 
     async def check(self, *_: Any) -> CheckReport:
-        return CheckReport()
+        return CheckReport(may_activate=True)
 
     async def artifact(self, artifact: ArtifactId) -> Any:
         return mock.Mock(ArtifactReport, artifact=artifact)

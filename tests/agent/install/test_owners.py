@@ -124,7 +124,7 @@ async def test_a_second_name_waits_until_the_place_is_free(tmp_path: Path, way: 
 @in_fleet
 @pytest.mark.parametrize("lost", ["nothing", "owners", "data folder"])
 async def test_a_restart_leaves_the_place_to_what_is_installed(tmp_path: Path, lost: str) -> None:
-    """Earlier releases saved no owners, and installed the later of two names."""
+    """Without saved owners, the later of two names must not take the place."""
     into, data = tmp_path / "srv", tmp_path / "data"
     async with member(tmp_path / "origin") as origin:
         publish(origin, build(tmp_path, "app"), "app:1")

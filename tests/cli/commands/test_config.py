@@ -74,7 +74,7 @@ def test_what_explain_shows_can_be_written_to_the_file(
 
 
 @pytest.mark.parametrize("flags", [(), ("--profile", "lab"), ("--profile", "shared-key")])
-def test_people_read_shared_key_and_scripts_the_released_name_of_that_profile(
+def test_people_read_shared_key_and_scripts_the_value_of_that_profile(
     capsys: pytest.CaptureFixture[str], flags: tuple[str, ...]
 ) -> None:
     assert result(capsys, "config", "show", *flags)["settings"]["profile"]["value"] == "lab"

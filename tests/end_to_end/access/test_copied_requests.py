@@ -150,7 +150,7 @@ def test_a_copied_request_changes_nothing(fleet: Fleet, tmp_path: Path) -> None:
 
 
 def test_a_copied_bearer_token_would_change_something(fleet: Fleet) -> None:
-    """Else the test above would show nothing. strew 0.1.0 sends such requests."""
+    """Else the test above would show nothing. curl sends such requests."""
     serve = fleet.tracker("serve")
     admin = (serve.data / ADMIN_FILE).read_text().strip()
     body = json.dumps({"role": "read"})

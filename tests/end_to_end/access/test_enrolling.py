@@ -319,9 +319,7 @@ def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
     tracker.serve()
     signer = tracker.data / "publisher.key"
     second.serve(f"--join={TRACKER}", f"--sign-with={signer}", STREW_FLEET_KEY=tracker.key)
-    token = tracker.token(
-        "join", "--uses=2"
-    )  # as that of a released node, it is not used for enrolling
+    token = tracker.token("join", "--uses=2")  # beside the fleet key, it is not used for enrolling
     for node in (one, gone):
         node.node(STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=token)
     assert second.certified and not (second.data / "authority.key").exists()

@@ -283,7 +283,7 @@ async def test_a_handler_without_a_row_cannot_be_mounted(tmp_path: Path) -> None
 
 
 async def test_an_upload_without_a_name_is_accepted(tmp_path: Path) -> None:
-    """As those of older releases do: what it may not name is refused when it names it."""
+    """What the token may not name is refused when it names it."""
     async with process(tmp_path, is_tracker=True) as server:
         assert server.guard.vault is not None
         token = server.guard.vault.make("publish", scope="other:*")[1]

@@ -325,7 +325,7 @@ class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     """The answer if the name may be pushed. Only the manifest tells whether the files fit."""
 
-    may_activate: bool = True
+    may_activate: bool
     """Whether some of these nodes may keep versions side by side, so that one must be activated.
     Saves asking for the list of all nodes."""
     distrusting: int = 0
