@@ -93,6 +93,8 @@ class Access:
     """The former `key`, once a locked fleet has given no certificate for it."""
     is_lent: bool = False
     """Whether the `key` is from `borrow_key`."""
+    has_tls: bool = True
+    """False in the fleet of a ticket with --no-tls."""
     _kept: NodeClient | None = field(default=None, init=False, compare=False)
 
     @classmethod
@@ -139,7 +141,7 @@ class Access:
     @asynccontextmanager
     async def tracker(self) -> AsyncIterator[NodeClient]:
         """A client of the first tracker that answers."""
-        connecting = connected(self.settings, by_token=self.own_key is None)
+        connecting = connected(self.settings, by_token=self.own_key is None, has_tls=self.has_tls)
         if self.keeper is None:
             async with connecting as client:
                 yield client
@@ -195,7 +197,9 @@ class Access:
         is never sent as it is, because these machines may be of another fleet."""
         settings = self.settings
         token = settings.token if self.key is None else None
-        tls = tls_for(settings, self.key, settings.token or "", *settings.at)
+        tls = None
+        if self.has_tls:
+            tls = tls_for(settings, self.key, settings.token or "", *settings.at)
         return Clients(self.key, tls, token=token or "")
 
     @asynccontextmanager

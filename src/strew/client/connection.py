@@ -70,15 +70,17 @@ async def connected(
     *,
     by_token: bool = False,
     waits: Patience | None = None,
+    has_tls: bool = True,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`, with the access token of --token if given.
     Of several the first that answers, and another one if it dies. Raises ConfigurationError if
     there is neither a fleet key nor a token; `by_token` leaves out the key.
 
-    A command that `waits` begins only when a tracker has answered."""
+    A command that `waits` begins only when a tracker has answered. Every fleet `has_tls`, except
+    that of a ticket with --no-tls."""
     addresses = trackers_of(settings, reference)
     key = None if by_token else key_unless_token(settings, *addresses)
-    tls = _tls(settings, key, settings.token or "", *addresses)
+    tls = _tls(settings, key, settings.token or "", *addresses) if has_tls else None
     async with _session() as session:
         clients = [
             NodeClient(

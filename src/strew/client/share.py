@@ -230,7 +230,8 @@ async def _publish(deliver: Deliver, process: Process, vault: Vault, out: Listen
     _, token = await in_thread(vault.make, "publish")
     settings = structs.replace(process.settings, at=(own_address(process),), token=token)
     priority = PriorityRequest(background=False, pack=settings.pack)
-    async with connected(settings, waits=for_restart(out)) as node:
+    has_tls = settings.tls_cert is not None
+    async with connected(settings, waits=for_restart(out), has_tls=has_tls) as node:
         pushed = await Pushing(PushDestination(node, NAME, None, out), deliver, priority).run()
     return pushed.delivered.artifact
 

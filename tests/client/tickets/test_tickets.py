@@ -164,14 +164,15 @@ def test_a_ticket_leaves_the_list_of_processes_before_the_slow_imports(tmp_path:
 
 
 @pytest.mark.slow
-def test_share_and_get(tmp_path: Path) -> None:
+@pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["encrypted", "plain"])
+def test_share_and_get(tmp_path: Path, flags: tuple[str, ...]) -> None:
     for folder in ("m", "tmp"):
         (tmp_path / folder).mkdir()
     weights = random.Random(2).randbytes(1 << 20)
     (tmp_path / "m/w.bin").write_bytes(weights)
     (tmp_path / "m/notes").write_text("text")
     env = environment(tmp_path / "home", TMPDIR=str(tmp_path / "tmp"), STREW_LOG_LEVEL="debug")
-    sharer = Running("share", "m", "--listen", "127.0.0.1", env=env, cwd=tmp_path)
+    sharer = Running("share", "m", "--listen", "127.0.0.1", *flags, env=env, cwd=tmp_path)
     try:
         ticket = sharer.event("shared")["ticket"]
         (tmp_path / "ticket").write_text(f"{ticket}\n")

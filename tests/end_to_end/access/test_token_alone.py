@@ -222,7 +222,7 @@ def test_only_a_new_publish_token_gets_the_fleet_key(virtual: World) -> None:
     new, read = tracker.token("publish"), tracker.token("read", "--scope=*")
     builder = Host(virtual, "builder")
     refused = builder.push(1, STREW_TOKEN=earlier)
-    assert refused.code == 9 and "earlier version" in refused.final["message"]
+    assert refused.code == 9 and "without that right" in refused.final["message"]
     refused = builder.run("get", "secret-app:1", "--stay", STREW_TOKEN=read)
     assert refused.code == 9 and "role publish is needed" in refused.final["message"]
     for authority in ("", get("/api/v1/authority")[1]):  # a bearer token can be a copy

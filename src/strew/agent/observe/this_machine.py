@@ -62,12 +62,12 @@ class ThisMachine:
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
-        trouble = self._certificate.trouble()
+        trouble, keyring = self._certificate.trouble(), self._protection.keyring
         return msgspec.structs.replace(
             self._reach.added_to(self._facts),
             images=images,
             trusts=keys if is_listed else (),
-            wire=self._protection.state,
+            wire=keyring.state if keyring is not None else "",
             certified=self._protection.is_certified,
             certificate_trouble=reason_text(trouble.problem) if trouble else "",
             hand_made_until_s=self._certificate.hand_made_until_s(),

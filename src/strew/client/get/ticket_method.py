@@ -49,8 +49,9 @@ class TicketMethod(SwarmMethod, frozen=True, kw_only=True):
     @classmethod
     def of(cls, fleet: TicketFleet, manifest: Manifest, own: Settings) -> TicketMethod:
         """Build the method of a machine that has joined. `own` are the user's settings."""
+        settings = structs.replace(fleet.settings, data=own.data)
         return cls(
-            access=Access(structs.replace(fleet.settings, data=own.data), fleet.key),
+            access=Access(settings, fleet.key, has_tls=settings.tls_cert is not None),
             found=Found(manifest.id, manifest.name, None),
             manifest=manifest,
             fleet=fleet,
