@@ -118,7 +118,7 @@ class Machine:
         self.name, self.host, self.home = name, host, home
         self.words, self.flags, self.wrapped = words, flags, wrapped
         self._fleet = fleet
-        self._listens_at = f"{host}:{own_port() if port is None else port}"
+        self.port, self._keeps_port = own_port() if port is None else port, port != 0
         self.folder = home or fleet.folder
         self.into = self.folder / (into or name)
         """Where what it follows appears."""
@@ -136,7 +136,8 @@ class Machine:
     def start(self) -> None:
         """Begin a life; returns once it listens."""
         data = () if self.home else ("--data", str(self.data))
-        words = (*self.words, *self.flags, *data, "--listen", self._listens_at)
+        listen = self.at if self._keeps_port else f"{self.host}:0"
+        words = (*self.words, *self.flags, *data, "--listen", listen)
         self.running = self._fleet.start(
             *words, wrapped=self.wrapped, env=self.env, cwd=self.folder
         )
