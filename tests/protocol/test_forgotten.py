@@ -29,7 +29,7 @@ def test_a_machine_that_announces_after_the_record_has_outlived_it():
     assert not is_forgotten(PEER, NOW_S, names, 0, VERSION)
 
 
-def test_the_record_of_a_released_version_counts_by_its_time():
+def test_a_record_without_an_incarnation_counts_by_its_time():
     names = knowing(Forgetting(PEER))
     assert is_forgotten(PEER, NOW_S, names, 8) and not is_forgotten(PEER, NOW_S + 1, names, 8)
 

@@ -91,6 +91,14 @@ def test_a_host_may_be_the_machine_with_the_source(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
+def test_the_nodes_of_hosts_also_work_without_tls(hosts: Hosts) -> None:
+    done = hosts.cp("m", "a[1-2]:", "--no-tls", "--pack", "always")  # so not through the login
+    assert done.code == 0, done.err
+    for host in ("a1", "a2"):
+        assert (hosts.folder / "hosts" / host / "m/w.bin").read_bytes() == WEIGHTS
+
+
+@pytest.mark.slow
 def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     first = hosts.cp("m", "a[1-2]:")
     assert first.code == 0 and "\nm (2.00 MiB) is on 2 of 2 hosts after " in first.out
