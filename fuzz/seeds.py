@@ -450,7 +450,7 @@ def seeds() -> dict[str, list[bytes]]:
             )
         ],
         "rows": [_rows()],
-        "sealed": [b"\x11" + bytes(100)],
+        "sealed": [b"\x21" + bytes(100)],
         "settings": [
             b"rate-up = '10M'\nfollow = ['app:*']\nlisten = '127.0.0.1:0'\n",
             b"zone = 'a'\nzone = 'b'\n",

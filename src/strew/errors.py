@@ -196,7 +196,7 @@ class IntegrityError(PeerError):
 
 
 class ProtocolError(PeerError):
-    """A message is malformed, too large, or unexpected."""
+    """A message is malformed, too large or unexpected, or its sender has another protocol."""
 
     code = "protocol"
     exit_code = 1
@@ -269,7 +269,8 @@ class InUseError(DiskError):
 
 
 class PartialError(OperatorError):
-    """Some machines failed, none was reached, or with --fail-if-away some are away."""
+    """Some machines failed or are refused, none was reached, or with --fail-if-away some are
+    away."""
 
     code = "partial"
     exit_code = 8

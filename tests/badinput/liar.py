@@ -8,11 +8,15 @@ from collections.abc import Callable, Iterator
 
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
+from strew.protocol_number import HEADER, OWN
 from strew.security.access.signing import REPLAY_NONCE
 from strew.security.certificates import derived
 
 ROOM_S = 20.0
 """Nobody is answered for longer; a client that hangs fails its own test before."""
+
+NUMBERED = f"{HEADER}: {OWN.text}\r\n"
+"""The header without which a client reads no further."""
 
 Answer = bytes | Callable[[socket.socket], None]
 """The whole answer, head and all, or what writes it."""
@@ -88,7 +92,7 @@ def answered(
 ) -> bytes:
     """A whole answer, as a server would give it."""
     lines = f"HTTP/1.1 {status} Told\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
-    return (lines + head + "Connection: close\r\n\r\n").encode() + body
+    return (lines + NUMBERED + head + "Connection: close\r\n\r\n").encode() + body
 
 
 def endless(kind: str, *, length_bytes: int | None) -> Callable[[socket.socket], None]:
@@ -98,7 +102,7 @@ def endless(kind: str, *, length_bytes: int | None) -> Callable[[socket.socket],
         length = f"Content-Length: {length_bytes}"
         if length_bytes is None:
             length = "Transfer-Encoding: chunked"
-        head = f"HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\n{length}\r\n\r\n"
+        head = f"HTTP/1.1 200 OK\r\n{NUMBERED}Content-Type: {kind}\r\n{length}\r\n\r\n"
         connection.sendall(head.encode())
         left = length_bytes
         while left is None or left > 0:

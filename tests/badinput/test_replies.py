@@ -20,7 +20,7 @@ from strew.security.trust.keys import member_key
 from strew.security.trust.record import signed
 from tests.badinput import manifests
 from tests.badinput.daemons import PATIENCE_S, Daemons
-from tests.badinput.liar import Answer, Liar, answered, endless, lying
+from tests.badinput.liar import NUMBERED, Answer, Liar, answered, endless, lying
 from tests.support.processes import Done, call, until
 
 GIB = 1 << 30
@@ -175,7 +175,7 @@ def test_a_manifest_of_something_else_is_not_fetched(daemons: Daemons) -> None:
 
 
 def events(frames: bytes) -> bytes:
-    return b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n" + frames
+    return f"HTTP/1.1 200 OK\r\n{NUMBERED}Content-Type: text/event-stream\r\n\r\n".encode() + frames
 
 
 OPEN = b'id: 1\nevent: open\ndata: {"resumed":false}\n\n'

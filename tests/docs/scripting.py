@@ -22,7 +22,8 @@ RELEASED = sorted(Path(listing.__file__).parent.glob("*.txt"))
 
 EVERY_COMMAND = "..."
 
-_AWAY = "result.away[].address result.away[].name result.away[].node result.away[].silent_s"
+_AWAY = """result.away[].address result.away[].name result.away[].node result.away[].refusal
+  result.away[].silent_s"""
 
 _VOLUMES = """result.volumes[].artifact result.volumes[].mounted result.volumes[].reference
   result.volumes[].waiting result.volumes[].machines[].address result.volumes[].machines[].away_s

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from strew.api.server.server import tell_protocol
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Handout, Peer, decode_announce, encode
 from strew.fleet_key import SECRET_BYTES, FleetKey
@@ -240,6 +241,7 @@ class Liar:
 
     async def _start(self) -> None:
         app = web.Application()
+        app.on_response_prepare.append(tell_protocol)
         app.add_routes(
             [web.post("/api/v1/announce", self._announce), web.get("/healthz", self._healthz)]
         )

@@ -55,6 +55,7 @@ from strew.protocol.streams import (
     Unroute,
     Unsubscribe,
 )
+from strew.protocol_number import PROTOCOL
 from strew.swarm.haves import INDEXES_MAX
 
 key = st.integers(0, (1 << 64) - 1)
@@ -218,7 +219,7 @@ def test_what_is_left_over_can_be_taken_out() -> None:
 
 def hello(**fields: object) -> Hello:
     plain: dict[str, object] = {
-        "version": 1,
+        "protocol": PROTOCOL,
         "node": "a" * 32,
         "epoch": "0123456789abcdef",
         "session": "fedcba",

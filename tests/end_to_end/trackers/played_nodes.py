@@ -36,6 +36,7 @@ from strew.net.ports.datagram import DatagramPort
 from strew.protocol.messages import DatagramReceived, PeerId, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import Deployment, Release, active_versions, number_of, version_in
+from strew.protocol_number import HEADER, OWN
 from strew.security.access.signing import REPLAY_NONCE
 from strew.security.certificates.keyring import Keyring
 from strew.tasks import together
@@ -154,11 +155,12 @@ class PlayedNode:
 
     async def _answer(self, asked: web.BaseRequest) -> web.Response:
         self._fleet.received[asked.path] += 1
+        headers = {REPLAY_NONCE: "0" * 32, HEADER: OWN.text}
         if asked.path == "/api/v1/node":
             own = NodeSnapshot(id=self.me.id, deployment=self.deployment, machine=self._machine)
-            return web.json_response(body=msgspec.json.encode(own))
+            return web.json_response(body=msgspec.json.encode(own), headers=headers)
         agreed = gossip.encode(gossip.Differences(self.me, {}, {}, {}))
-        return web.Response(body=agreed, headers={REPLAY_NONCE: "0" * 32})
+        return web.Response(body=agreed, headers=headers)
 
 
 class PlayedNodes:
