@@ -5,6 +5,8 @@ import os
 import re
 import signal
 import sys
+import tempfile
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -160,16 +162,27 @@ def is_killed(data: Path, call: str, number: int) -> bool:
     return code != 0
 
 
+@pytest.fixture
+def machine() -> Iterator[Path]:
+    """A place in memory, where the thousands of flushes take no time."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as folder:
+        yield Path(folder, "machine")
+
+
 @pytest.mark.system
-@pytest.mark.guard("kill points")
+@pytest.mark.parametrize(
+    "stride",
+    [pytest.param(15, marks=pytest.mark.guard("kill points")), 1],
+    ids=["some pages", "all pages"],
+)
 @pytest.mark.timeout(900)
 def test_a_kill_at_any_change_of_the_disk_loses_nothing(
-    old_machine: OldMachine, tmp_path: Path
+    old_machine: OldMachine, machine: Path, stride: int
 ) -> None:
-    machine = tmp_path / "machine"
+    """Most calls write a page of SQLite. One in `stride` of these is tried, and all other calls."""
     expected, formats = outcome(old_machine.copy_to(machine)), set()
     for call in CHANGES.split(","):
-        for number in itertools.count(1):
+        for number in itertools.count(1, stride if call == "pwrite64" else 1):
             data = old_machine.copy_to(machine)
             tokens = (data / "tokens.json").read_bytes()
             if not is_killed(data, call, number):

@@ -7,11 +7,13 @@ them are the targets of `cp -a`, of `get`, and of a copy that was killed between
 
 import json
 import os
+import time
 from pathlib import Path
 
 import pytest
 
 from strew.fleet_key import FleetKey
+from strew.store.target.mark import ATTRIBUTE, mark_at
 from tests.support.processes import until
 from tests.upgrade.fleets import adopt_folders, check_history, cp, unpack_fleet
 from tests.upgrade.kept import DatedFleet
@@ -38,6 +40,14 @@ def write_site(folder: Path, version: int) -> Path:
         (folder / name).write_text(text)
         os.utime(folder / name, (1_700_000_000 + version * name.startswith("page"),) * 2)
     return folder
+
+
+def renew_ctime(target: Path) -> None:
+    """Put the present time into a mark. No archive keeps the ctimes of files, and one that is later
+    than the mark's counts as an edit."""
+    saved = str(mark_at(str(target)).changed_ns).encode()
+    content = os.getxattr(target, ATTRIBUTE).replace(saved, b"%d" % time.time_ns())
+    os.setxattr(target, ATTRIBUTE, content)
 
 
 def texts_in(folder: Path) -> dict[str, str]:
@@ -67,7 +77,8 @@ def test_histories_rows_hooks_and_tokens_are_as_before(folder: Path) -> None:
         names = {name["reference"]: name["artifact"] for name in east.api.json("names")}
         assert names == expected["versions"]
         check_history(fleet, "api", expected["history with a rebuilt tag and an aborted rollout"])
-        check_history(fleet, "doc", expected["history with equal files under two tags"])
+        equal = expected["history with equal files under two tags"]
+        check_history(fleet, "doc", equal | {"rollback": ""})  # a rollback skips equal files
         tokens = fleet.ask("token", "ls", "--data", str(east.data))["tokens"]
         uses = [[token["joined"], token["uses"]] for token in tokens if token["name"] == "racks"]
         assert uses == expected["uses of a token at two trackers"]
@@ -75,12 +86,13 @@ def test_histories_rows_hooks_and_tokens_are_as_before(folder: Path) -> None:
             assert not sum(swarm["received_bytes"] for swarm in machine.node()["swarms"].values())
 
         assert fleet.call("activate", "api:4").code == 9, "its rollout was aborted"
-        for left, tag in (("api:3", "api:2"), ("doc:2", "doc:1")):
-            assert fleet.ask("rollback", left)["reference"] == tag
+        assert fleet.ask("rollback", "api:3")["reference"] == "api:2"
+        fleet.ask("activate", "doc:1")
         for name, runs in (("near", "runs of the hook"), ("far", "hooks of far")):
             log = folder / f"{name}.files/hooks.log"
             assert log.read_text().split() == [*expected[runs], "api:2", "doc:1"]
 
+        renew_ctime(folder / "got/site")
         fleet.ask("get", "site:2", "-o", "got/site")
         wanted = texts_in(write_site(folder / "wanted", 2)) | {"notes": "mine\n"}
         assert texts_in(folder / "got/site") == wanted

@@ -7,6 +7,7 @@ must therefore run before them too.
 import contextlib
 import os
 import shutil
+import stat
 from collections.abc import Iterator
 from functools import cache, partial
 from pathlib import Path
@@ -102,7 +103,8 @@ def move_doors_into_cache(folder: Path) -> None:
         listed = msgspec.json.decode(listing.read_bytes(), type=dict[str, _Door])
     except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
         listed = {}
-    files = {path.name: path for path in doors.glob("[0-9a-f]" * 32 + "-*") if path.is_file()}
+    found = doors.glob("[0-9a-f]" * 32 + "-*")
+    files = {path.name: path for path in found if stat.S_ISREG(path.lstat().st_mode)}
     if listed:
         with _catalogue(folder) as catalogue:
             for key, door in sorted(listed.items(), key=lambda item: item[1].read_s):
