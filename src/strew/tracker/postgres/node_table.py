@@ -15,8 +15,9 @@ from strew.protocol_number import PROTOCOL
 from strew.tracker.postgres.database import Database, notify
 from strew.tracker.sharing.shared_nodes import NodeRow, SharedNode, SharedNodes, shared_node
 
-NODES: Final = "nodes"
-"""The notification to other trackers when rows were written; the id of the tracker follows it."""
+NODES: Final = f"nodes-{PROTOCOL}"
+"""The notification to other trackers when rows were written; the id of the tracker follows it. One
+of another protocol does not know the word, and so leaves the rows unread."""
 
 ROWS_AT_ONCE: Final = 1000
 
