@@ -47,7 +47,7 @@ from strew.protocol.messages import PeerId
 from strew.tasks import keep_running
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.tracker.postgres.database import Database
-from strew.tracker.postgres.node_table import NodeTable
+from strew.tracker.postgres.node_table import NODES, NodeTable
 from strew.tracker.service import Tracker
 from tests.support.postgres import server
 
@@ -300,7 +300,7 @@ async def measure(nodes: int, trackers: int) -> dict[str, dict[str, Any]]:
             await course.note("own nodes announce")
             for other in range(1, trackers):
                 await asyncio.to_thread(fleet.write, others, other, (old, CHUNKS))
-                tracker._sync._ask_for(f"nodes tracker-{other}")  # type: ignore[union-attr]
+                tracker._sync._ask_for(f"{NODES} tracker-{other}")  # type: ignore[union-attr]
             await course.note("others are read")
             await client.publish(Name("app", "2"), new.id)
             await course.note("publication")

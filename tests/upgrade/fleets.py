@@ -6,6 +6,7 @@ import json
 import os
 import ssl
 import sys
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from strew.security.vault import ADMIN_FILE
+from strew.store.target.mark import ATTRIBUTE, mark_at
 from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet
 from tests.support.ports import turn_at
@@ -57,6 +59,14 @@ def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
         path.rename(path.with_suffix(".data"))
     relocate(folder, b"/strew-kept", {b".store/": b".data/", b"/serve/": b"/serve.data/"})
     return dict(json.loads((folder / "expected.json").read_text()))
+
+
+def renew_ctime(target: Path) -> None:
+    """Put the present time into a mark. No archive keeps the ctimes of files, and one that is later
+    than the mark's counts as an edit."""
+    if saved_ns := mark_at(str(target)).changed_ns:
+        content = os.getxattr(target, ATTRIBUTE).replace(b"%d" % saved_ns, b"%d" % time.time_ns())
+        os.setxattr(target, ATTRIBUTE, content)
 
 
 def digest(content: bytes) -> str:

@@ -30,6 +30,7 @@ from tests.upgrade.fleets import (
     check_history,
     cp,
     digest,
+    renew_ctime,
     source_of,
     unpack_fleet,
 )
@@ -156,6 +157,7 @@ def check_commands(fleet: Fleet, expected: dict[str, Any]) -> None:
     assert pushed["new_bytes"] - pushed["saved_bytes"] < 10_000, "the kept copy is the base"
     assert fleet.machines["site"].done(pushed["artifact"], within_s=90)["saved_bytes"] > 110_000
 
+    renew_ctime(folder / "got/tree")
     assert fleet.call("get", "tree:2", "-o", "got/tree", "--exclude", "sub/").code == 0
     assert (folder / "got/tree/version").read_text() == "2\n"
     assert (folder / "got/tree/notes.txt").read_text() == "mine\n"

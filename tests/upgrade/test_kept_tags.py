@@ -7,15 +7,13 @@ them are the targets of `cp -a`, of `get`, and of a copy that was killed between
 
 import json
 import os
-import time
 from pathlib import Path
 
 import pytest
 
 from strew.fleet_key import FleetKey
-from strew.store.target.mark import ATTRIBUTE, mark_at
 from tests.support.processes import until
-from tests.upgrade.fleets import adopt_folders, check_history, cp, unpack_fleet
+from tests.upgrade.fleets import adopt_folders, check_history, cp, renew_ctime, unpack_fleet
 from tests.upgrade.kept import DatedFleet
 
 pytestmark = [pytest.mark.slow, pytest.mark.system, pytest.mark.guard("released data")]
@@ -40,14 +38,6 @@ def write_site(folder: Path, version: int) -> Path:
         (folder / name).write_text(text)
         os.utime(folder / name, (1_700_000_000 + version * name.startswith("page"),) * 2)
     return folder
-
-
-def renew_ctime(target: Path) -> None:
-    """Put the present time into a mark. No archive keeps the ctimes of files, and one that is later
-    than the mark's counts as an edit."""
-    saved = str(mark_at(str(target)).changed_ns).encode()
-    content = os.getxattr(target, ATTRIBUTE).replace(saved, b"%d" % time.time_ns())
-    os.setxattr(target, ATTRIBUTE, content)
 
 
 def texts_in(folder: Path) -> dict[str, str]:
