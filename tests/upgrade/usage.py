@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.support import forks
-from tests.support.members import Members
+from tests.support.machines import Fleet
 from tests.support.processes import PATIENCE_S, Done, run, until
 
 Notes = dict[str, set[str]]
@@ -39,12 +39,12 @@ def visible_in(folder: Path) -> Iterator[Path]:
                 yield from visible_in(path)
 
 
-class Story(Members):
+class Story(Fleet):
     """A fleet whose processes and commands all run one version."""
 
     def __init__(self, folder: Path, version: Sequence[str]) -> None:
         folder.mkdir()
-        super().__init__(folder)
+        super().__init__(folder, empty=True)
         self.version = version
         self.notes: Notes = {}
 
