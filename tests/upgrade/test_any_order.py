@@ -9,6 +9,7 @@ import urllib.request
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from strew import __version__
@@ -243,6 +244,39 @@ def test_without_a_tracker(upgrade: Upgrade) -> None:
     assert (active(seed), active(late)) == ("2", "1") and belongings(late) == before
     upgraded(late)
     upgrade.require_caught_up(seed, (seed, early, late), "2")
+
+
+@pytest.mark.system
+def test_the_dashboard_says_why_a_machine_is_refused(upgrade: Upgrade) -> None:
+    pytest.importorskip("playwright")
+    from tests.dashboard.browser import browser, looking
+
+    tracker = upgrade.tracker("tracker")
+    node = upgrade.node("node", tracker)
+    upgrade.begin(tracker, (node,))
+    peer = node.node()["id"]
+    upgraded(tracker)
+    upgrade.push(tracker, "2")
+    with browser() as shown, looking(shown, f"http://{tracker.at}/") as look:
+        look.go("/members", upgrade.fleet.key.viewer_token())
+        assert MISMATCH.search(look.has("do not work together").inner_text())
+        look.go(f"/machine/{peer}")
+        look.has("Last contact")
+        assert MISMATCH.search(look.has("do not work together").inner_text())
+        look.complaints[:] = [it for it in look.complaints if "404" not in it]  # for its reports
+
+
+async def test_a_program_with_aiohttp_and_tls_is_not_taken_for_the_last_release(
+    upgrade: Upgrade,
+) -> None:
+    tracker = upgrade.fleet.tracker("tracker")
+    words = ("token", "new", "--role", "read", "--data", str(tracker.data))
+    tokens = upgrade.run(tracker, *words).final["token"], upgrade.fleet.key.viewer_token()
+    async with aiohttp.ClientSession(f"https://{tracker.at}") as session:
+        for token in tokens:
+            headers = {"Authorization": f"Bearer {token}"}
+            async with session.get("/api/v1/names", headers=headers, ssl=False) as answer:
+                assert await answer.json() == []
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["encrypted", "plain"])
