@@ -61,7 +61,7 @@ def test_followers_are_not_forgotten(tmp_path: Path) -> None:
 def test_the_admin_token_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     vault = Vault(tmp_path)
     vault.own_admin_token()
-    fail(monkeypatch, Path, "read_text", ADMIN_FILE)
+    fail(monkeypatch, Path, "read_bytes", ADMIN_FILE)
     with pytest.raises(DiskError, match=r"admin\.token': Input/output error"):
         vault.own_admin_token()
     assert len(vault.records()) == 1

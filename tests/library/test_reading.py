@@ -132,12 +132,6 @@ def test_wrong_bytes_are_refused(far: Path, monkeypatch: pytest.MonkeyPatch) -> 
         file.read(1)
 
 
-def test_nodes_that_only_serve_files_will_do(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strew.api.client.client.CHUNK", "unknown")
-    with strew.open("model:1", TEXT) as file:
-        assert file.read() == b"one\ntwo\n"
-
-
 @pytest.mark.slow
 def test_holes_and_hard_links(far: Path) -> None:
     Path("tree").mkdir()

@@ -95,10 +95,10 @@ def test_hidden_files_beside_manifests_do_no_harm(
     assert path.exists()
 
 
-def test_a_folder_with_many_kept_artifacts_is_read_once(
+def test_a_folder_with_many_kept_artifacts_is_not_listed(
     origin: MemoryStore, tmp_path: Path, into: Path
 ) -> None:
-    """And not for each of them, which took seconds after every download."""
+    """A listing for each of them would take seconds after every download."""
     store = DiskStore(tmp_path / "store")
     for name in ("one", "two", "three"):
         (tmp_path / name).write_text(name)
@@ -109,7 +109,7 @@ def test_a_folder_with_many_kept_artifacts_is_read_once(
         store.gc(limit_bytes=None, dry_run=False)
         store.close()
         DiskStore(store.folder).close()
-    reading.assert_called_once_with(str(into))
+    reading.assert_not_called()
 
 
 def test_a_store_opens_where_an_output_folder_became_a_file(

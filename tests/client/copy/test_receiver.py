@@ -125,7 +125,7 @@ async def test_a_host_that_has_the_source_itself_leaves_it_alone():
     async with sharing(Selection(exclude=("*.bin",))) as order:
         result = await fetched(order("top", MergeRules(replaces=True)))
         assert (result["fetched_bytes"], result["reused_bytes"]) == (0, len("notes"))
-        assert (result["path"], result["merged"]) == (f"{os.getcwd()}/top/src", None)
+        assert result["path"] == f"{os.getcwd()}/top/src" and not any(result["merged"].values())
         with pytest.raises(UsageError, match="is inside the source"):
             await fetched(order("top/src"))
         assert portrait(Path("top")) == before

@@ -304,7 +304,7 @@ class Connection:
                 f"{whence} answered {answer.status} {answer.content_type!a}",
                 hint="check the address; a proxy may be answering",
             )
-        require_protocol(answer.headers.get(HEADER), whence)  # a stream has no nonce
+        require_protocol(answer.headers.get(HEADER), str(self.address))  # a stream has no nonce
 
     async def _body(
         self, answer: aiohttp.ClientResponse, limit_bytes: int, arriving: Arriving | None = None

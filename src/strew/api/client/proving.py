@@ -121,7 +121,7 @@ class Prover:
                 if offered is not None or answer.status == 401:
                     self._servers.note(self._address, offered, answer.headers.get(TOKEN_SALT, ""))
                 if HEADER in answer.headers:
-                    require_protocol(answer.headers[HEADER], f"tracker {self._address}")
+                    require_protocol(answer.headers[HEADER], str(self._address))
                 is_changed = (offered, self._servers.salt(self._address)) != (nonce, salt)
                 if answer.status == 401 and is_signed and is_changed and may_repeat:
                     continue  # the process was started again, or its fleet has a new shared key
@@ -143,7 +143,7 @@ class Prover:
             ) as answer:
                 if REPLAY_NONCE in answer.headers and HEADER not in answer.headers:
                     self._servers.note(self._address, None)
-                    raise MismatchError(UNNUMBERED, f"tracker {self._address}")
+                    raise MismatchError(UNNUMBERED, str(self._address))
                 if answer.status != 421 or not is_named:
                     yield answer
                     return
