@@ -69,15 +69,15 @@ def other_build(
 
 def _acts_like_strew(row: Route, request: web.Request, by_key: Role | None) -> bool:
     """Whether a client of aiohttp does what the manual tells no other program to do. Those sign
-    only plain requests, and have no token of the fleet key but the one to read."""
+    only plain requests. Of the tokens of the fleet key they have only the one to read, and only
+    until the fleet is locked, so they show no certificate with it."""
     if (tls := request.get_extra_info("ssl_object")) is None:
         return False
     if row.admits is Pass.JOIN or row.op in _OWN_OPERATIONS or SIGNATURE in request.headers:
         return True
     if by_key is not Role.READ:
         return by_key is not None
-    certified = request.get_extra_info(CERTIFIED)
-    return asked_for_derived(tls) or (certified is not None and certified.is_node)
+    return asked_for_derived(tls) or request.get_extra_info(CERTIFIED) is not None
 
 
 # --- the fields that all protocols share ---------------------------------------------------------
