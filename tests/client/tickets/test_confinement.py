@@ -28,6 +28,7 @@ from strew.protocol.envelope import reference_for
 from strew.protocol.hidden import ManifestWanted, NewName
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.records import Eviction
+from strew.protocol_number import HEADER, OWN
 from strew.security.access.confinement import Confinement
 from strew.security.access.routes import ROUTES
 from strew.settings.config import load
@@ -91,7 +92,9 @@ async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machine
                 path = re.sub(r"\{[^}]*\}", "w", row.path.replace("{id}", artifact))
                 headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
                 url = f"https://{Address(*victim.address)}{path}"
-                async with session.request(row.method, url, headers=headers, ssl=tls) as answer:
+                async with session.request(
+                    row.method, url, headers=headers | {HEADER: OWN.text}, ssl=tls
+                ) as answer:
                     if answer.status not in (401, 403, 404, 405):
                         answered.add((row.op, "{id}" not in row.path or artifact))
         own = {(op, machines.manifest.id) for op in ("manifest", "files")}

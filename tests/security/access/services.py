@@ -16,6 +16,7 @@ from strew.content.reference import Address
 from strew.dashboard import assets
 from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
+from strew.protocol_number import HEADER, OWN
 from strew.security.access.routes import ROUTES, Route
 from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
 from strew.security.certificates.credentials import load
@@ -131,5 +132,7 @@ async def process(
         pages = {**assets.handlers(KEY), **Mirrors(settings).handlers()}
         agent = await stack.enter_async_context(role(settings, store, KEY, pages=pages))
         guard = agent.gate.guard
-        session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
+        session = await stack.enter_async_context(
+            aiohttp.ClientSession(connector=connector, headers={HEADER: OWN.text})
+        )
         yield Process(Address(*agent.address), guard, session, is_tracker, scheme)
