@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable, Container
 
 from strew.agent.artifacts.disk.deleting import Deleter
+from strew.agent.artifacts.downloads.store_steps import log_notes
 from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.artifacts.running.targets import FollowedFolder
 from strew.agent.artifacts.running.transfer import Transfer
@@ -184,11 +185,3 @@ def report_notes(driver: Driver, store: DiskStore, artifact: ArtifactId) -> None
     """Log and report the store's warnings about files that were put in place."""
     if notes := log_notes(store, artifact):
         driver.tell(StateChanged(artifact, "seeding", "; ".join(notes)))
-
-
-def log_notes(store: DiskStore, artifact: ArtifactId) -> tuple[str, ...]:
-    """Log and return the store's warnings about files that were put in place."""
-    notes = store.notes(artifact)
-    for note in notes:
-        _log.warning("installed, with a message about its files", artifact=artifact, message=note)
-    return notes

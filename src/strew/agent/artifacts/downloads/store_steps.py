@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from strew.agent.artifacts.downloads.reports import log_notes
 from strew.agent.artifacts.running.holds import Wish
 from strew.agent.artifacts.running.runner import Clock, Owned
 from strew.agent.artifacts.running.targets import GivenPath
@@ -38,9 +37,12 @@ from strew.lifecycle.messages import (
     WorkFailed,
     WorkResult,
 )
+from strew.logs import Logger
 from strew.store.disk import DiskStore
 from strew.store.reuse.copying import OnContent
 from strew.tasks import Step, in_thread, stoppable
+
+_log = Logger(__name__)
 
 
 class StoreSteps:
@@ -156,3 +158,11 @@ class StoreSteps:
     async def _free_space(self, work: MakeRoom) -> bool:
         """Delete other artifacts for a download. Returns whether another attempt may succeed."""
         return False
+
+
+def log_notes(store: DiskStore, artifact: ArtifactId) -> tuple[str, ...]:
+    """Log and return the store's warnings about files that were put in place."""
+    notes = store.notes(artifact)
+    for note in notes:
+        _log.warning("installed, with a message about its files", artifact=artifact, message=note)
+    return notes
