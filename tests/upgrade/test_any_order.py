@@ -260,6 +260,8 @@ def test_the_dashboard_says_why_a_machine_is_refused(upgrade: Upgrade) -> None:
     with browser() as shown, looking(shown, f"http://{tracker.at}/") as look:
         look.go("/members", upgrade.fleet.key.viewer_token())
         assert MISMATCH.search(look.has("do not work together").inner_text())
+        assert "everywhere" not in look.page.get_by_label("numbers").inner_text()
+        look.has("refused")
         look.go(f"/machine/{peer}")
         look.has("Last contact")
         assert MISMATCH.search(look.has("do not work together").inner_text())

@@ -59,6 +59,7 @@ export const STATES = {
   hook: ["…", "hook runs", "going"],
   unheard: ["?", "away", "warn"],
   away: ["✕", "away", "bad"],
+  refused: ["✕", "refused", "bad"],
   gone: ["–", "gone", "idle"],
   alive: ["●", "alive", "good"],
   suspect: ["?", "suspect", "warn"],

@@ -59,11 +59,12 @@ function Summary({ machines }) {
   const living = machines.filter((machine) => machine.state === "alive");
   const away = machines.filter((machine) => machine.state === "away");
   const silent = machines.filter((machine) => machine.state === "dead" || machine.state === "suspect");
-  const troubled = living.filter((machine) => machine.trouble);
+  const running = machines.filter((machine) => machine.state === "alive" || machine.is_refused);
+  const troubled = running.filter((machine) => machine.trouble);
   const part = (machine) => machine.free_bytes / machine.disk_bytes;
   const [fullest] = living.filter((machine) => machine.disk_bytes).sort((a, b) => part(a) - part(b));
   const versions = new Map();
-  for (const { version } of living) if (version) versions.set(version, (versions.get(version) ?? 0) + 1);
+  for (const { version } of running) if (version) versions.set(version, (versions.get(version) ?? 0) + 1);
   const [most, ...others] = [...versions].sort((a, b) => b[1] - a[1]);
   return html`<section class="panel figures row" aria-label="numbers"><dl>
     <${Figure} name="Alive" value=${format.count(living.length)} note="including this one" />
@@ -164,7 +165,7 @@ function List({ machines, count, own }) {
       empty="No machine matches."
       columns=${[
         ["Machine", (machine) => html`<${MachineName} machine=${machine} />${machine.id === own ? html` <small>this one</small>` : ""}`, "label"],
-        ["State", (machine) => html`<${State} state=${machine.state} />${machine.state === "away" ? html` <small>for ${format.seconds(machine.away_s)}</small>` : ""}${!machine.met && machine.id !== own && machine.state === "alive" ? html` <small>no direct contact</small>` : ""}`],
+        ["State", (machine) => html`<${State} state=${machine.is_refused ? "refused" : machine.state} />${machine.state === "away" ? html` <small>for ${format.seconds(machine.away_s)}</small>` : ""}${!machine.met && machine.id !== own && machine.state === "alive" ? html` <small>no direct contact</small>` : ""}`],
         ...(shown.some((machine) => machine.trouble)
           ? [["Errors", (machine) => machine.trouble && html`<span class="tone bad">${machine.trouble}</span>`, "text"]]
           : []),
