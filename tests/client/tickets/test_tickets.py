@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import textwrap
+import time
 from pathlib import Path
 from urllib.parse import quote, quote_plus
 
@@ -205,7 +206,13 @@ def test_share_and_get(tmp_path: Path, flags: tuple[str, ...]) -> None:
 def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path, monkeypatch) -> None:
     """It does not read the whole file again for each chunk that it fails to send."""
     readings, edited = [], DiskStore.edited
-    monkeypatch.setattr(DiskStore, "edited", lambda *given: readings.append(1) or edited(*given))
+
+    def read_slowly(*given):
+        readings.append(1)
+        time.sleep(0.01)  # on the virtual clock, a reading would end before the next chunk fails
+        return edited(*given)
+
+    monkeypatch.setattr(DiskStore, "edited", read_slowly)
     (tmp_path / "w").write_bytes(random.Random(3).randbytes(1 << 20))
     env = environment(tmp_path / "home")
     sharer = Running("share", "w", "--listen", "127.0.0.1", env=env, cwd=tmp_path)
