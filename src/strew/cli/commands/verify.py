@@ -52,7 +52,14 @@ from strew.client.output.text import clean, counted
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Reference, parse_reference
-from strew.errors import ConfigurationError, IntegrityError, NotFoundError, StrewError, UsageError
+from strew.errors import (
+    ConfigurationError,
+    InputChangedError,
+    IntegrityError,
+    NotFoundError,
+    StrewError,
+    UsageError,
+)
 from strew.protocol.publication import Publication, Signature
 from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
@@ -60,6 +67,7 @@ from strew.store.inspection import Damage, inspect
 from strew.store.merge.rules import MergeRules, failure_of
 from strew.store.merge.target_paths import TargetPaths
 from strew.store.target.mark import MarkedArtifact, followed
+from strew.tasks import in_thread
 
 app = command_app(
     "verify",
@@ -125,7 +133,13 @@ async def verify(
         if signers:
             out.note(f"its manifest is signed by {shown(signers)}")
         if damage and repair:
-            facts |= await _repair(found, subject, occupant, out)
+            try:
+                facts |= await _repair(found, subject, occupant, out)
+            except InputChangedError:  # a node that is asked for a lost chunk restores it itself
+                if await in_thread(inspect, subject.manifest, subject.path):
+                    raise
+                out.line("repaired: another process has restored the files")
+                facts["repaired"] = True
     out.result(**facts)
     if damage and not repair:
         out.error(
