@@ -46,6 +46,9 @@ RELEASES_MAX = 256
 REPLACED_MAX = 16
 """Maximum number of late results that a node reports (Deployment.replaced), and of failures."""
 
+STAGED_MAX = 64
+"""Answers to staged pushes in one report."""
+
 VOLUMES_MAX = 256
 """Maximum number of versions whose pods a node reports. A kubelet runs 110 pods by default."""
 
@@ -121,6 +124,9 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     not. They are kept apart from `replaced`, where a few of them would outvote the machines on
     which the version has succeeded.
 
+    `staged` are the answers to recent pushes that were not activated, each with the `version` of
+    the pushed record. One has failed if the node had the files, and they were deleted or edited.
+
     `volumes` are the versions that the pods of its machine use."""
 
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
@@ -130,6 +136,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     replaced: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
     failures: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
     volumes: Annotated[tuple[Pods, ...], msgspec.Meta(max_length=VOLUMES_MAX)] = ()
+    staged: Annotated[tuple[Release, ...], msgspec.Meta(max_length=STAGED_MAX)] = ()
 
     @property
     def wave(self) -> str:

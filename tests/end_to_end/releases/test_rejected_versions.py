@@ -7,8 +7,10 @@ from collections.abc import Iterable
 import pytest
 
 import strew
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.store.chunks.copy import ReadableCopy
+from strew.store.disk import DiskStore
 from tests.end_to_end.releases.rollouts import fleet as fleet
 from tests.end_to_end.releases.tags import ends, node, push, runs
 from tests.support.machines import Fleet
@@ -167,6 +169,79 @@ def test_a_push_of_the_installed_files_fails_until_they_are_repaired(
     ends(fleet, f"push build app:{tag} --wait")
     assert (installed / "lib").read_text() == "whole"
     assert runs.read_text().split() == sorted({"1", tag})
+
+
+def build(fleet: Fleet, content: str) -> None:
+    (fleet.folder / "build").mkdir(exist_ok=True)
+    (fleet.folder / "build/lib").write_text("whole")
+    (fleet.folder / "build/v").write_text(content)
+
+
+@pytest.mark.parametrize(
+    ("way", "folder", "tag", "harm"),
+    [
+        ("tracker", "2", "2", "deleted"),
+        ("tracker", "2", "2", "restarted"),
+        ("tracker", "2", "3", "edited"),
+        ("tracker", "1", "1", "edited"),
+        ("no tracker", "2", "2", "deleted"),
+        ("no tracker", "1", "1", "edited"),
+    ],
+)
+def test_staging_the_files_of_a_damaged_release_fails_until_they_are_repaired(
+    fleet: Fleet, way: str, folder: str, tag: str, harm: str
+) -> None:
+    machine = fleet.node("one", "--layout", "releases")
+    fleet.knows("one")
+    if way == "no tracker":
+        origin = fleet.node("origin", "--layout", "releases")
+        time.sleep(10)
+        fleet.serve.stop()
+        fleet.env["STREW_AT"] = f"127.0.0.1:{origin.port}"
+    for first in "12":
+        build(fleet, first)
+        ends(fleet, f"push build app:{first} --wait" + " --stage" * (first == "2"))
+    build(fleet, folder)
+    command, release = (
+        f"push build app:{tag} --stage --wait",
+        machine.into / "app/releases" / folder,
+    )
+    ends(fleet, command)
+    if harm == "edited":
+        (release / "v").write_text("x")
+    else:
+        (release / "v").unlink()
+    if harm == "restarted":
+        machine.restart()
+    repair = f"verify --repair {release} --data {machine.data}"
+    assert f"strew {repair}"[:150] in ends(fleet, command, 8).err
+    ends(fleet, repair)
+    ends(fleet, command)
+    assert (release / "v").read_text() == folder
+    assert (machine.into / "app/current/v").read_text() == "1"
+
+
+def test_only_the_last_staged_release_is_checked_without_a_repeated_push(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = fleet.node("one", "--layout", "releases")
+    fleet.knows("one")
+    checked, damaged = [], DiskStore.damaged
+
+    def noted(store: DiskStore, artifact: ArtifactId) -> tuple[str, ...]:
+        checked.append(artifact)
+        return damaged(store, artifact)
+
+    monkeypatch.setattr(DiskStore, "damaged", noted)
+    for tag in "123":
+        build(fleet, tag)
+        ends(fleet, f"push build app:{tag} --stage --wait")
+    time.sleep(150)
+    assert not checked
+    assert "staged" not in json.dumps(fleet.api.json("nodes?deployments=1"))
+    machine.restart()
+    time.sleep(150)
+    assert checked == [machine.names("app:3")]
 
 
 @pytest.mark.parametrize("source", ["build", "build --times keep", "build/v"])

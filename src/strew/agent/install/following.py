@@ -37,6 +37,7 @@ from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_W
 from strew.agent.install.late import LateDownloads
 from strew.agent.install.owners import Claim, Owners
 from strew.agent.install.places import Places
+from strew.agent.install.staged import StagedChecks
 from strew.agent.install.wanted import InstalledEarlier, Refusal, Wanted
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.current import takes_part
@@ -110,6 +111,7 @@ class Follower:
         self._activator = activator
         self._hooks = hooks
         self._damage = damage
+        self._staged = StagedChecks(hooks, damage)
         self._driver = driver
         self._store = store
         self._swarms = swarms
@@ -216,6 +218,8 @@ class Follower:
             self._activator.on_name(record, self._followed())
             if record.artifact in self._swarms:
                 return  # it is here
+        else:
+            self._staged.on_name(record)
         self._failures.pop(record.artifact, None)
         self._hints[record.artifact] = obtain
         if self._is_only_stored(record.artifact):  # else it would seem to be in place
@@ -367,6 +371,7 @@ class Follower:
                 if not self._has_earlier:  # else the trusted keys have changed
                     self._has_earlier = True
                     self._wanted.set_earlier(earlier)
+            staged = self._staged.due(self._followed(), self._driver.now())
             await self._read_names()
             now = self._driver.now()
             if now - self._all_s >= ALL_EVERY_S:
@@ -380,6 +385,8 @@ class Follower:
                 among = None if self._activator is None else list(map(ArtifactId, places))
                 lost.update(await in_thread(self._store.lost_places, among))
                 self._open |= self._wanted.places_of(lost)
+            if staged:
+                lost |= await self._answer(staged, now)
             missing = await self._look(lost, now)
             if self._activator is not None:
                 await self._activator.update(self._followed(), self._wanted, with_links=with_files)
@@ -393,6 +400,19 @@ class Follower:
             if due := self._next_to_begin(due, now):
                 await self._begin(due)
             await self._owners.save()
+
+    async def _answer(self, staged: list[Publication], now: float) -> set[ArtifactId]:
+        """Answer staged pushes. Returns the artifacts whose whole folder was deleted: the answer
+        waits until they are here again."""
+        placed = await in_thread(self._placed, {record.artifact for record in staged})
+        lost = set(await in_thread(self._store.lost_places, placed) if placed else ())
+        self._open |= self._wanted.places_of(lost)
+        for record in staged:
+            has_files = record.artifact in placed
+            is_busy = has_files and record.artifact in self._artifacts.running
+            if not (is_busy or (record.artifact in lost and self.wants(record.artifact))):
+                await self._staged.answer(record, now, has_files=has_files)
+        return lost
 
     def _in_turn(self, turns: deque[str]) -> Collection[str]:
         """The places for a regular check: all that have an active version, and the next few of the

@@ -53,6 +53,7 @@ from strew.protocol.releases import (
     ITS_HOOK,
     RELEASES_MAX,
     REPLACED_MAX,
+    STAGED_MAX,
     Deleted,
     Deployment,
     DeploymentChanged,
@@ -484,6 +485,30 @@ class Hooks:
             self._driver.tell(DeploymentChanged(self.deployment))
             self._hurry()
 
+    def report_staged(self, answer: Release, *, urgent: bool) -> None:
+        """Report the answer to a push, until its version is activated or it is withdrawn."""
+        staged = (*self._staged_without(answer), answer)[-STAGED_MAX:]
+        self.deployment = msgspec.structs.replace(self.deployment, staged=staged)
+        self._driver.tell(DeploymentChanged(self.deployment))
+        if urgent:
+            self._hurry()
+
+    def withdraw_staged(self, answer: Release) -> None:
+        """Stop reporting the answer to a push."""
+        if answer in self.deployment.staged:
+            staged = self._staged_without(answer)
+            self.deployment = msgspec.structs.replace(self.deployment, staged=staged)
+            self._driver.tell(DeploymentChanged(self.deployment))
+
+    def _staged_without(self, release: Release) -> tuple[Release, ...]:
+        """The answers to pushes, without those that this report of their files replaces."""
+        return tuple(
+            other
+            for other in self.deployment.staged
+            if (other.name, other.artifact) != (release.name, release.artifact)
+            or other.version > release.version
+        )
+
     def keep_only(self, places: Collection[str]) -> None:
         """Forget what was installed at other places, and is not any more."""
         for place in self._releases.keys() - places:
@@ -576,8 +601,8 @@ class Hooks:
             del reported[min(earlier, key=lambda other: _importance(reported[other]))]
         if release.state == "done":
             self._note_result(release)
-        last = tuple(reported.values())
-        self.deployment = msgspec.structs.replace(self.deployment, releases=last)
+        last, staged = tuple(reported.values()), self._staged_without(release)
+        self.deployment = msgspec.structs.replace(self.deployment, releases=last, staged=staged)
         self._driver.tell(DeploymentChanged(self.deployment))
         if urgent:
             self._hurry()

@@ -12,7 +12,8 @@ waited for. If the user has given a deadline, so are nodes whose link may be awa
 
 Once a node has the files, its row of the name decides (strew.client.release.wave_progress). The
 download decides alone where there is no such row: for staged versions, images, and nodes that do
-not report what is active. Times are seconds of a monotonic clock.
+not report what is active. A node that was not seen to download a staged version may have had it
+before, so its check of the files is awaited too. Times are seconds of a monotonic clock.
 """
 
 from __future__ import annotations
@@ -28,8 +29,10 @@ from strew.client.fleet.roster import Machine, Roster
 from strew.client.fleet.waiting import StallTimer
 from strew.client.release.wave_progress import WaveMachine, WaveProgress
 from strew.client.release.waves import keeps_versions
+from strew.discovery.announce.patterns import name_of
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
+from strew.protocol.publication import Publication
 from strew.protocol.releases import HOOK_RUNS, is_about_hook
 from strew.telemetry.stragglers import DOCTOR, FAILED, INSTALLING, PORT_CLOSED, parted
 
@@ -46,7 +49,8 @@ class ExpectedNode(Machine[SwarmNode]):
     """A node that a push waits for. `failed_before`: it had failed with this artifact already, and
     has reported nothing else. `has_files`: it has failed only by its hook or its link. `has_all`:
     it has reported all chunks. `seems_done`, `seems_failed`: what the reports of its download say.
-    `is_mute`: only gossip knows it, and it cannot be asked whether its hook runs."""
+    `is_mute`: only gossip knows it, and it cannot be asked whether its hook runs. `is_checked`: no
+    check of a staged version is awaited from it. `damage` is what that check has found."""
 
     failed_before: bool = False
     has_files: bool = False
@@ -54,13 +58,16 @@ class ExpectedNode(Machine[SwarmNode]):
     seems_done: bool = False
     seems_failed: bool = False
     is_mute: bool = False
+    is_checked: bool = False
+    damage: str = ""
 
 
 class ExpectedNodes(Roster[ExpectedNode]):
     """The nodes that a push waits for, updated with each report of the swarm; see the module.
 
     `published_s` is None if the artifact already had the name: then reports from before count.
-    `activation` judges the rows; it is None for a version that is only to be downloaded.
+    `activation` judges the rows; it is None for a version that is only to be downloaded. `staged`
+    is the pushed record, if that is staged.
     """
 
     def __init__(
@@ -71,8 +78,10 @@ class ExpectedNodes(Roster[ExpectedNode]):
         *,
         has_deadline: bool = False,
         activation: WaveProgress | None = None,
+        staged: Publication | None = None,
     ) -> None:
         super().__init__()
+        self._staged = staged
         self.activation = activation
         self._has_deadline = has_deadline
         self._began_s = now
@@ -186,6 +195,33 @@ class ExpectedNodes(Roster[ExpectedNode]):
         expected.seems_done |= is_complete and self._is_fresh(node, now)
         expected.seems_done &= node.state != "failed" and node.reason != HOOK_RUNS
         expected.has_all |= expected.seems_done
+        is_downloading = node.state == "fetching" and not has_chunks and self._is_fresh(node, now)
+        expected.is_checked |= self._staged is None or (is_downloading and not expected.has_all)
+
+    # --- staged versions -------------------------------------------------------------------------
+
+    @property
+    def awaits_checks(self) -> bool:
+        """Whether a node has a staged version, and has yet to say that its files are intact."""
+        return any(node.seems_done and not node.is_checked for node in self.awaited)
+
+    def update_checks(self, reports: Iterable[NodeReport], now: float) -> None:
+        """Apply the machines' answers to a staged push. An activation since then is one, too."""
+        staged = self._staged
+        assert staged is not None
+        files = name_of(staged.reference), staged.artifact
+        for node in reports:
+            expected = self.machines.get(node.id)
+            if expected is None or expected.is_checked:
+                continue
+            expected.is_checked = _is_mute(node) or not keeps_versions(node)
+            if (deployment := node.deployment) is None:
+                continue
+            for answer in (*deployment.releases, *deployment.staged):
+                if (answer.name, answer.artifact) == files and answer.version >= staged.version:
+                    has_failed = answer.state == "failed" and not is_about_hook(answer.line)
+                    expected.is_checked, expected.damage = True, answer.line if has_failed else ""
+        self.judge(now)
 
     # --- rows ------------------------------------------------------------------------------------
 
@@ -220,11 +256,7 @@ class ExpectedNodes(Roster[ExpectedNode]):
         for node in reports:
             if (expected := self.machines.get(node.id)) is None:
                 continue
-            expected.is_mute = (
-                node.machine is None
-                and not node.lease_s
-                and (node.is_silent or not node.deployment)
-            )
+            expected.is_mute = _is_mute(node)
             has_row = activation.row_of(node) is not None
             # the hook runs again, and its row tells the new result from the old one
             is_retried = expected.failed_before and activation.has_failed_on(node)
@@ -266,7 +298,13 @@ class ExpectedNodes(Roster[ExpectedNode]):
         for expected in self.machines.values():
             node = expected.node
             expected.seems_failed = not expected.seems_done and self._has_failed(expected, now)
-            if (machine := self._activating(expected)) is None:
+            if expected.damage:
+                expected.is_done, expected.has_failed = False, True
+                expected.why, expected.remedy = expected.damage, ""
+            elif expected.seems_done and not expected.is_checked:
+                expected.is_done, expected.has_failed = False, self._has_failed(expected, now)
+                expected.why, expected.remedy = "it has not checked its files", "see its log"
+            elif (machine := self._activating(expected)) is None:
                 expected.is_done, expected.has_failed = expected.seems_done, expected.seems_failed
                 expected.has_files = node.state == "failed" and is_about_hook(node.reason)
                 expected.why, expected.remedy = _cause(expected, now)
@@ -317,6 +355,10 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if node.state in ("waiting", "seeding") or unreached:
             return idle_s >= waiting.START_S
         return idle_s >= waiting.STALLED_S
+
+
+def _is_mute(node: NodeReport) -> bool:
+    return node.machine is None and not node.lease_s and (node.is_silent or not node.deployment)
 
 
 def _has_gone(expected: ExpectedNode) -> bool:

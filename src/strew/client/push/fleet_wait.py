@@ -103,6 +103,7 @@ class FleetWait:
             expected or None,
             has_deadline=has_deadline,
             activation=goal.wave_progress(self._publication, self._updated_s, away_s),
+            staged=self._publication if goal.is_staging else None,
         )
         self._retirements = Retirements(published.requested_s)
         self._rows_s = self._updated_s
@@ -284,6 +285,9 @@ class FleetWait:
         self._rounds_at_end = self._rounds_at_end + 1 if nodes.seems_over(now) else 0
         interval_s = max(ROWS_S, ROWS_S_PER_NODE * len(report.nodes))
         is_due = nodes.has_busy_holders and now - self._rows_s >= interval_s
+        if nodes.awaits_checks and (is_due or self._rounds_at_end):
+            reports, self._rows_s = await client.nodes(deployments=True), self._now()
+            nodes.update_checks(reports, now)
         if nodes.activation is not None and (is_due or self._rounds_at_end or nodes.is_over(now)):
             await self._update_rows(client)
             if nodes.is_over(now) and any(
@@ -363,7 +367,9 @@ class FleetWait:
         """Where to look for the cause; empty if each node that lacks it has a remedy of its own.
         That of a silent node is a guess: behind a firewall that drops UDP it seems dead, too."""
         explained = sum(
-            machine.has_files or (bool(machine.remedy) and machine.node.cause not in SILENT)
+            machine.has_files
+            or bool(machine.damage)
+            or (bool(machine.remedy) and machine.node.cause not in SILENT)
             for machine in self._nodes.missing
         )
         if self._nodes.done + explained >= self._nodes.total:
@@ -448,13 +454,13 @@ def _summary(nodes: ExpectedNodes, done_s: list[float]) -> str:
 
 
 def _missing_facts(missing: ExpectedNode) -> dict[str, str]:
-    node = missing.node
+    node, has_failed = missing.node, missing.has_files or bool(missing.damage)
     return {
         "node": node.id,
         "address": address_of(node),
         "name": node.name,
-        "state": "failed" if missing.has_files else node.state,
-        "cause": "failed" if missing.has_files else node.cause,
+        "state": "failed" if has_failed else node.state,
+        "cause": "failed" if has_failed else node.cause,
         "why": missing.why,
         "remedy": missing.remedy,
     }

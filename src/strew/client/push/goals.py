@@ -28,6 +28,8 @@ from strew.settings.settings import Settings
 class PushGoal(PushStep):
     """The goal that all followers of a name have its artifact. Subclasses add to it."""
 
+    is_staging = False
+
     def __init__(self, destination: PushDestination) -> None:
         self._to = destination
         self.activation: PushActivation | None = None
@@ -130,6 +132,8 @@ class ActivationGoal(PushGoal):
 
 class StagingGoal(PushGoal):
     """The machines put the version on their disks, for a later `strew activate`."""
+
+    is_staging = True
 
     async def before_name(
         self, tracker: NodeClient, delivered: Delivered, notice: UploadNotice

@@ -76,4 +76,4 @@ class FollowerFile:
 
 def _release_count(deployment: Deployment) -> int:
     lists = deployment.releases, deployment.deleted, deployment.replaced, deployment.failures
-    return sum(map(len, lists))
+    return sum(map(len, lists)) + len(deployment.staged)
