@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import hooks
 from strew.settings.hook import Hook
 from strew.tasks import in_thread
@@ -65,7 +66,9 @@ async def test_the_hook_runs_for_a_version_that_returns_after_an_interrupted_one
             publish(origin, write(tmp_path / "2/app", b"2"), "app:now")
             await until(lambda: content(log) == b"12")
         publish(origin, first, "app:now")
-        (tmp_path / "into/app").unlink()  # or the hook of version 2 would run again first
+        # or the node could run the hook of version 2 again before it hears of the new record
+        (tmp_path / "into/app").unlink()
+        (data / NAMES_FILE).unlink(missing_ok=True)
         async with member(data, origin, **settings):
             await until(lambda: content(log) == b"121")
 
