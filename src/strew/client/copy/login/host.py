@@ -85,7 +85,7 @@ class _Receiving:
         order = self._order
         order.require_rights()
         if (own := order.source_at_target()) is not None:
-            self._report(self._as_source(own), os.path.realpath(own), None, [])
+            self._report(self._as_source(own), os.path.realpath(own), Merged(), [])
             return
         target = order.target(os.fsdecode(order.name), is_tree=order.is_tree)
         with (
@@ -198,7 +198,7 @@ class _Receiving:
             staging.make_folders(stage, change_set)
             return blocks.fill(stage, held, change_set, self._channel, rate)
 
-    def _report(self, listed: Listed, path: str, merged: Merged | None, notes: list[str]) -> None:
+    def _report(self, listed: Listed, path: str, merged: Merged, notes: list[str]) -> None:
         """Say `fetched`, with the fields of strew.client.get.downloaded.Downloaded."""
         channel = self._channel
         channel.say(
@@ -212,5 +212,5 @@ class _Receiving:
             seconds=0.0,
             from_origin_ratio=float(channel.fetched_bytes > 0),
             notes=notes,
-            merged=merged and asdict(merged),
+            merged=asdict(merged),
         )
