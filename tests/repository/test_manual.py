@@ -264,9 +264,8 @@ FOR_DEVELOPERS = {"docs/architecture.md", "docs/development.md", PROTOCOL_PAGE}
 
 
 def test_only_the_pages_about_upgrades_name_an_earlier_version() -> None:
-    """SECURITY.md has to say which clients are unsafe."""
-    allowed = {"CHANGELOG.md", "SECURITY.md", "docs/upgrade.md", *FOR_DEVELOPERS}
-    assert not [page for page in PAGES.keys() - allowed if re.search(r"\b0\.1\.0", PAGES[page])]
+    others = PAGES.keys() - {"CHANGELOG.md", "docs/upgrade.md", *FOR_DEVELOPERS}
+    assert not [page for page in others if re.search(r"(?<![\d.])0\.[12]\.0", PAGES[page])]
 
 
 def test_settings_exist() -> None:

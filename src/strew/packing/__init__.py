@@ -7,6 +7,6 @@ found. `packer` chooses the method. strew.agent.packs decides which chunks trave
 
 A packed copy of a version is no artifact of its own. That would need a name, a hold and a gateway,
 its size would be known only at its end, and each machine would have to choose between two swarms. A
-record is only another form of a chunk, so notices, sites, progress and mixed fleets need no change.
+record is only another form of a chunk, so notices, sites and progress need no change.
 The price is that a patch of a few bytes still takes the processor time of a chunk.
 """

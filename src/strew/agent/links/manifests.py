@@ -87,7 +87,7 @@ class LinkManifests:
             if hidden := self.hidden(peers):
                 return await self.manifest(hidden[0], artifact, base=base)
             if node is not None and not all(link.is_far for link in links):
-                near = set(node.sites.peers(far=False))  # the first releases would not answer
+                near = set(node.sites.peers(far=False))  # spare the link between sites
                 links = [link for link in links if link.peer in near]
             links = [link for link in links if link.peer not in asked]
             if links and not only_hidden:

@@ -124,8 +124,8 @@ class Docker(Runtime):
             return [
                 f"{step}. Before 24.0.3, restart it instead: a reload loses insecure-registries"
             ]
-        if is_removal and _KEY not in self._values():  # older releases reload only present keys
-            return [f"{step}. Older releases keep the mirror until their next restart"]
+        if is_removal and _KEY not in self._values():  # an older Docker reloads only present keys
+            return [f"{step}. An older Docker keeps the mirror until its next restart"]
         return [step]
 
     def paths(self) -> list[Path]:
