@@ -1,6 +1,7 @@
 """Neither a repeated rollback nor a removal makes a rejected version active again."""
 
 import json
+import shutil
 import time
 from collections.abc import Iterable
 
@@ -242,6 +243,29 @@ def test_only_the_last_staged_release_is_checked_without_a_repeated_push(
     machine.restart()
     time.sleep(150)
     assert checked == [machine.names("app:3")]
+
+
+@pytest.mark.parametrize("source", ["build", "build/v"])
+@pytest.mark.parametrize("how", ["flat", "releases", "releases --stage"])
+def test_a_push_of_files_whose_place_was_deleted_restores_them(
+    fleet: Fleet, how: str, source: str
+) -> None:
+    layout, _, flags = how.partition(" ")
+    machine = fleet.node("one", "--layout", layout)
+    fleet.knows("one")
+    build(fleet, "1")
+    command = f"push {source} app:1 --wait {flags}"
+    ends(fleet, command)
+    folder = machine.into / ("app/releases/1" if layout == "releases" else source.rstrip("v"))
+    file = machine.into / "v" if (layout, source) == ("flat", "build/v") else folder / "v"
+    for pause_s in (0.0, 1.0, 2.0):
+        time.sleep(pause_s)
+        if source == "build":
+            shutil.rmtree(folder)
+        else:
+            file.unlink()
+        ends(fleet, command)
+        assert file.read_text() == "1"
 
 
 @pytest.mark.parametrize("source", ["build", "build --times keep", "build/v"])

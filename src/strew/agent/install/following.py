@@ -477,9 +477,14 @@ class Follower:
         return missing
 
     async def _is_intact(self, place: str, wanted: Publication) -> bool:
-        """Check the files at a place if they were pushed again, and report it if they fail."""
+        """Check the files at a place if they were pushed again, and report it if they fail. If
+        nothing is left there, the next check downloads them instead."""
         while (pushed := self._unchecked.get(place)) is not None:
             if pushed.artifact == wanted.artifact:
+                if await in_thread(self._store.lost_places, [pushed.artifact]):
+                    self._files_s = -math.inf
+                    self._due.set()
+                    return False
                 try:
                     await self._damage.require_intact(place, pushed)
                 except StrewError as error:

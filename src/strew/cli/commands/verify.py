@@ -159,7 +159,10 @@ async def _subject(found: Configuration, what: str, expected: str | None, out: O
     if expected is not None:
         raise NotFoundError(f"nothing at {what!r}", hint="give the path of an installed artifact")
     if "/" in what and ":" not in what:
-        raise NotFoundError(f"{what!r} does not exist")
+        raise NotFoundError(
+            f"{what!r} does not exist",
+            hint="if a node has installed it, the node downloads it again by itself while it runs",
+        )
     reference = parse_reference(what)
     artifact = reference if isinstance(reference, str) else None
     if artifact is None:
