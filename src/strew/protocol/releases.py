@@ -78,11 +78,19 @@ NOWHERE: Final = Position("", NUMBERS)
 """The position of a machine that is in no wave but the one of all machines."""
 
 
+class Running(msgspec.Struct, frozen=True):
+    """The version that stays active on a node that has refused another. `tag` may be empty."""
+
+    artifact: ArtifactText
+    tag: Annotated[str, msgspec.Meta(max_length=128)]
+
+
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The active version of a NAME on a node. `version` is that of the record that activated it,
     `line` the last line of its hook's output. A version that `is_refused` could not be put into its
-    place, so it has failed without becoming active. `owner` is the NAME that its place belongs to,
-    if that is another one with the same files."""
+    place, so it has failed without becoming active; `runs` is the version that is active instead,
+    if any is. `owner` is the NAME that its place belongs to, if that is another one with the same
+    files."""
 
     name: Annotated[str, msgspec.Meta(max_length=128)]
     tag: Annotated[str, msgspec.Meta(max_length=128)]
@@ -92,6 +100,7 @@ class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     line: ReasonText = ""
     is_refused: bool = False
     owner: Annotated[str, msgspec.Meta(max_length=128)] = ""
+    runs: Running | None = None
 
 
 class Deleted(msgspec.Struct, frozen=True, kw_only=True):

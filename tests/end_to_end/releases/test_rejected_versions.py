@@ -268,6 +268,33 @@ def test_a_push_of_files_whose_place_was_deleted_restores_them(
         assert file.read_text() == "1"
 
 
+@pytest.mark.parametrize(
+    ("layout", "damaged"), [("releases", "2"), ("releases", "1"), ("flat", "1")]
+)
+def test_status_shows_what_a_machine_runs_after_a_refusal(
+    fleet: Fleet, layout: str, damaged: str
+) -> None:
+    machine = fleet.node("one", "--layout", layout)
+    fleet.knows("one")
+    build(fleet, "1")
+    ends(fleet, "push build app:1 --wait")
+    if damaged == "2":
+        build(fleet, "2")
+        ends(fleet, "push build app:2 --wait --stage")
+    (machine.into / ("build" if layout == "flat" else f"app/releases/{damaged}") / "v").unlink()
+    ends(fleet, "push build app:2 --wait", 8)
+
+    def row() -> list[str]:
+        [line] = (line for line in ends(fleet, "status").out.splitlines() if "its files" in line)
+        return line.split()[2:6]
+
+    assert row() == ["app", "failed", "1", "2"]
+    if damaged == "2":
+        machine.restart()
+        time.sleep(20)
+        assert row() == ["app", "failed", "1", "2"]
+
+
 @pytest.mark.parametrize("source", ["build", "build --times keep", "build/v"])
 def test_an_intact_release_is_activated_without_being_read(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, source: str

@@ -36,6 +36,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import (
+    Running,
     active_versions,
     applies,
     is_active_name,
@@ -87,6 +88,8 @@ class Activator:
         self._linked: dict[str, ArtifactId] = {}
         self._refused: dict[str, str] = {}
         """By NAME, why its version cannot be activated, as it was logged."""
+        self._found: dict[str, Running | None] = {}
+        """By NAME, what was linked before the start. It is looked up at the first refusal."""
         self._locks: dict[str, asyncio.Lock] = {}
 
     def apply(self, wave: str, names: FollowedNames) -> None:
@@ -208,7 +211,10 @@ class Activator:
                 if self._refused.get(name) != str(error):  # it is tried again every few seconds
                     _log.warning("cannot activate", reference=record.reference, reason=str(error))
                 self._refused[name] = str(error)
-                self._hooks.refused(name, self._version(name, record), record, str(error))
+                if name not in self._found and name not in self._linked:
+                    self._found[name] = await in_thread(self._find_linked, name)
+                version = self._version(name, record)
+                self._hooks.refused(name, version, record, str(error), self._found.get(name))
                 return
             if not self._is_followed(record):
                 return  # the settings have changed meanwhile
@@ -281,6 +287,18 @@ class Activator:
             return path, os.readlink(link) == target
         except OSError:
             return path, False
+
+    def _find_linked(self, name: str) -> Running | None:
+        """The version to which the link of a NAME leads. Call this in a thread."""
+        link = self._into / name / CURRENT_LINK
+        if not os.path.islink(link):
+            return None
+        active = Path(os.path.realpath(link))
+        for stored in self._store.artifacts_below(active.parent):
+            path, artifact = stored.path, stored.artifact
+            if path and stored.state == "complete" and release_folder(path, self._into) == active:
+                return Running(artifact, self._installed_tag(name, path, artifact))
+        return None
 
     def _link_to(self, name: str, path: Path) -> tuple[Path, str]:
         """The link of a NAME, and what it contains for this version."""

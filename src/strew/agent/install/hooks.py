@@ -60,6 +60,7 @@ from strew.protocol.releases import (
     Pods,
     Release,
     ReleaseState,
+    Running,
     is_pointer,
 )
 from strew.protocol.tags import Meaning
@@ -380,11 +381,17 @@ class Hooks:
             elif ended is not None and ended.problem and ended.is_over(installed):
                 self._tell(installed.record, "failed", _failure_text(ended))
 
-    def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
-        """Report that a version cannot be put into its place."""
+    def refused(
+        self, place: str, name: Name, record: Publication, reason: str, runs: Running | None = None
+    ) -> None:
+        """Report that a version cannot be put into its place. `runs` is what is there from before
+        the start."""
+        if (installed := self._installed.get(place)) and installed.name.name == name.name:
+            runs = Running(installed.artifact, installed.name.tag)
         name = Name(name.name, self.meaning(record, None).tag or name.tag)
         release = _release(Installed(name, record, Path(), record), "failed", reason)
-        self._report_release(place, msgspec.structs.replace(release, is_refused=True), urgent=True)
+        release = msgspec.structs.replace(release, is_refused=True, runs=runs)
+        self._report_release(place, release, urgent=True)
 
     async def _run(self, place: str) -> None:
         """Run the hook for what is at a place, and again if that was replaced, or pushed again

@@ -31,6 +31,7 @@ from strew.protocol.releases import (
     Position,
     Release,
     ReleaseState,
+    Running,
     applies,
     is_about_hook,
     is_active_name,
@@ -56,9 +57,9 @@ class ReleaseRow(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A NAME on a machine. `wave` is the machine's label, and `reference` the name that decides
     what is `wanted` there. Artifacts and tags are empty if there are none, or they are unknown.
 
-    `hook` is that of the `active` version. `state` is the same if the wanted version is active, and
-    `pending` until then, or until a hook that has failed begins again. A machine that is away has
-    the row of its last report, `heard_s` seconds ago."""
+    `hook` is that of the `active` version, or empty after a refusal. `state` is the same if the
+    wanted version is active, and `pending` until then, or until a hook that has failed begins
+    again. A machine that is away has the row of its last report, `heard_s` seconds ago."""
 
     name: str
     id: PeerText
@@ -214,6 +215,9 @@ class NameRecords:
         active_tag = self._active_tag(active, record, wanted_tag)
         if state != "pending" and active_tag and wanted_tag not in ("", active_tag):
             state, reason = "pending", ""
+        artifact = active.artifact if active is not None else ""
+        if release is not None and release.runs is not None:
+            artifact, active_tag = release.runs.artifact, self._tag_by(release.runs)
         return ReleaseRow(
             name=self.name,
             id=node.id,
@@ -224,7 +228,7 @@ class NameRecords:
             reference=record.reference,
             wanted=record.artifact,
             wanted_tag=wanted_tag,
-            active=active.artifact if active is not None else "",
+            active=artifact,
             active_tag=active_tag,
             hook=active.state if active is not None else "",
             state=state,
@@ -257,7 +261,13 @@ class NameRecords:
         is_behind = has_tag and release.version < wanted.version
         if release.artifact == wanted.artifact and wanted_tag and not is_behind:
             return wanted_tag
-        return release.tag if has_tag else next(iter(self._tags.of_artifact(release.artifact)), "")
+        return self._tag_by(release)
+
+    def _tag_by(self, reported: Release | Running) -> str:
+        """The tag that a machine reports, or else one that its files have."""
+        if reported.tag and not is_pointer(f"{self.name}:{reported.tag}"):
+            return reported.tag
+        return next(iter(self._tags.of_artifact(reported.artifact)), "")
 
 
 class _Machine:
