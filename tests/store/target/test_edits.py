@@ -56,6 +56,22 @@ def test_an_edited_file_is_named_also_after_it_was_hashed(
     assert store.edited(versions[0].id) == ("conf/site.ini",)
 
 
+@pytest.mark.parametrize("harm", ["deleted", "edited"])
+def test_a_small_file_is_not_blamed_for_the_damage_of_its_neighbour(
+    store: DiskStore, origin: MemoryStore, versions: list[Manifest], into: Path, harm: str
+) -> None:
+    """Both are in one chunk, and a link, as from the next release, has changed its ctime."""
+    site = fetch(store, origin, versions[0], into / "site")
+    while (site / "conf/site.ini").stat().st_ctime_ns <= mark.mark_at(str(site)).changed_ns:
+        (into / "link").unlink(missing_ok=True)
+        (into / "link").hardlink_to(site / "conf/site.ini")
+    if harm == "deleted":
+        (site / "index.html").unlink()
+    else:
+        (site / "index.html").write_text("mine")
+    assert store.damaged(versions[0].id) == ("index.html",)
+
+
 def test_a_single_edited_file_is_named(
     store: DiskStore, origin: MemoryStore, manifest: Manifest, into: Path
 ) -> None:

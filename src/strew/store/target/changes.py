@@ -44,6 +44,9 @@ class Changes:
         self._verdicts: dict[int, bool | None] = {}
         """Whether each chunk is intact that was hashed because of a ctime."""
         self._is_amended = False
+        self.is_for_report = False
+        """Whether a file that fits the mark counts as ours if a changed neighbour explains all its
+        wrong chunks. That is likely, but too unsure for deleting or overwriting it."""
         if copy is not None:
             self._manifest = copy.manifest
             copy.placement.close_files()  # users may have replaced those that are open
@@ -127,9 +130,8 @@ class Changes:
         verdicts.update(copy.check(manifest, [each for each in chunks if each not in verdicts]))
         wrong = [chunk for chunk in chunks if verdicts[chunk] is False]
         are_explained = (self._has_changed_neighbour(chunk, index) for chunk in wrong)
-        return not wrong or (
-            (len(wrong) < len(chunks) or index in copy.linked) and all(are_explained)
-        )
+        may_be_ours = len(wrong) < len(chunks) or index in copy.linked or self.is_for_report
+        return not wrong or (may_be_ours and all(are_explained))
 
     def _has_changed_neighbour(self, chunk: int, entry_index: int) -> bool:
         """Whether a chunk of a file also lies in one that is gone or does not fit the mark, which

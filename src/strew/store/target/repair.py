@@ -108,14 +108,16 @@ def edited_files(copy: LocalCopy) -> tuple[str, ...]:
 
 def damaged_files(copy: LocalCopy) -> tuple[str, ...]:
     """The paths of the files and links that are missing or differ; see `DiskStore.damaged`."""
-    intact = {entry.path for entry, verdict in _verdicts(copy) if verdict is Ownership.OURS}
+    verdicts = _verdicts(copy, is_for_report=True)
+    intact = {entry.path for entry, verdict in verdicts if verdict is Ownership.OURS}
     entries = copy.manifest.entries
     return tuple(each.path for each in entries if each.kind != "dir" and each.path not in intact)
 
 
-def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Ownership]]:
+def _verdicts(copy: LocalCopy, *, is_for_report: bool = False) -> Iterator[tuple[Entry, Ownership]]:
     """The verdict on what is at the path of each file and link of the artifact, if anything is."""
     changes, manifest = Changes.from_copy(copy), copy.manifest
+    changes.is_for_report = is_for_report
     for index, entry in enumerate(manifest.entries):
         if entry.kind == "dir":
             continue
