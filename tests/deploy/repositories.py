@@ -10,6 +10,19 @@ from tests.support.programs import program
 
 KEY = "packages@example.org"
 
+_BUILD_FOR_THIS_SYSTEM = """
+from pathlib import Path
+from packages import __main__, tree
+tree.PYTHONS = (Path("/usr/bin/python3").resolve().name.removeprefix("python"),)
+__main__.main()
+"""
+
+
+def build_deb(source: Path, into: Path) -> None:
+    """Build the .deb of a source tree, without the libraries for other versions of Python."""
+    command = [sys.executable, "-c", _BUILD_FOR_THIS_SYSTEM, "--only=deb", f"--into={into}"]
+    subprocess.run(command, cwd=source, env=os.environ | {"PYTHONPATH": "src"}, check=True)
+
 
 def index(folder: Path, gnupg: Path, *flags: str) -> subprocess.CompletedProcess[str]:
     """Write the index of the packages in a folder."""

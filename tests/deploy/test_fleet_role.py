@@ -9,15 +9,18 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from packages.tree import ROOT
+from tests.cluster.images import checkout
 from tests.deploy import booted, repositories
 from tests.docs.pages import lines_missing
 from tests.support.processes import until
 from tests.support.programs import program
+from tests.upgrade.released import LAST, LAST_COMMIT
 
 pytestmark = [pytest.mark.system, pytest.mark.slow, pytest.mark.timeout(2400)]
 
@@ -115,8 +118,9 @@ class Containers:
 
 @pytest.fixture(scope="module")
 def signed(built: Path, gnupg: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A signed repository with two releases of each package."""
+    """A signed repository with two releases of each package, and the .deb of the last version."""
     folder = tmp_path_factory.mktemp("dist")
+    repositories.build_deb(checkout(LAST_COMMIT, tmp_path_factory.mktemp("last")), folder)
     for package in built.glob("packages.*/*/*"):
         shutil.copy(package, folder)
     done = repositories.index(folder, gnupg, "--sign-with", repositories.KEY)
@@ -187,6 +191,26 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Containers) -> Non
     fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
     fleet.assert_kept_secret(WEB2, "/var/lib/strew-node/data/fleet.key")
     assert "web2" in fleet.on(WEB1, "strew evict web2")
+
+
+def test_a_fleet_of_the_last_version_is_upgraded_machine_by_machine(fleet: Containers) -> None:
+    fleet.play(f"--extra-vars strew_version={LAST}-1")
+    assert fleet.on(WEB2, "strew --version") == f"strew {LAST}\n"
+    fleet.release()
+    node_id = fleet.on(WEB2, "cat /var/lib/strew-node/data/node.id")
+
+    fleet.play("--limit web1 --extra-vars strew_version=latest")
+    refused = fleet.on(WEB1, "echo 2.0 > build/version; ! strew push build app:2.0 --wait")
+    assert re.search(r"web2 .* is refused: .* do not work together", refused), refused
+    assert fleet.on(WEB2, "cat /srv/strew/app/current/version") == "1.0\n"
+
+    fleet.play("--extra-vars strew_version=latest")
+    for address in (WEB1, WEB2):
+        loaded = partial(fleet.on, address, "cat /run/app.loaded")
+        until(lambda loaded=loaded: loaded() == "1.0\n2.0\n", "the missed release")
+    assert fleet.on(WEB2, "cat /var/lib/strew-node/data/node.id") == node_id
+    fleet.on(WEB1, "strew rollback app:2.0 --expect 2")
+    assert fleet.on(WEB2, "cat /srv/strew/app/current/version") == "1.0\n"
 
 
 def test_a_running_fleet_is_locked_without_a_restart(fleet: Containers) -> None:

@@ -3,7 +3,6 @@
 import re
 import shutil
 import subprocess
-import sys
 import tomllib
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,7 +15,7 @@ from strew.cli.commands.completion import candidates
 from strew.cli.main import COMMANDS
 from strew.errors import MANUAL
 from strew.settings.config import load
-from tests.deploy import debian, dockerfile
+from tests.deploy import debian, dockerfile, repositories
 from tests.support.programs import program
 from tests.support.users import ROOT_ONLY
 
@@ -84,14 +83,6 @@ test -e /var/lib/strew-serve/data/fleet.key
 grep -r '^listen = "127' /etc/strew
 """
 
-BUILD_FOR_THIS_SYSTEM = """
-from pathlib import Path
-from packages import __main__, tree
-tree.PYTHONS = (Path("/usr/bin/python3").resolve().name.removeprefix("python"),)
-__main__.main()
-"""
-"""`python -m packages`, without the libraries for other versions of Python."""
-
 PURGE = """
 echo purge
 dpkg --purge strew
@@ -144,14 +135,7 @@ def test_the_deb_is_built_installed_and_used(tmp_path: Path) -> None:
     names all its dependencies."""
     for tool in ("dpkg", "apt-ftparchive", "ip"):
         program(tool)
-    command = [
-        sys.executable,
-        "-c",
-        BUILD_FOR_THIS_SYSTEM,
-        "--only=deb",
-        f"--into={tmp_path}/tmp/1",
-    ]
-    subprocess.run(command, cwd=ROOT, check=True)
+    repositories.build_deb(ROOT, tmp_path / "tmp/1")
     (tmp_path / "tmp").chmod(0o1777)
     story = "dpkg --purge strew"  # this machine may have its own
     story += STORY.partition("echo upgrade")[0].format(install="dpkg --no-triggers --install")
