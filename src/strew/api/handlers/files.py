@@ -352,7 +352,9 @@ async def _send_part(
     transport: asyncio.Transport, response: web.StreamResponse, fd: int, offset: int, count: int
 ) -> int:
     """Send some bytes of a file with sendfile, or through this process if they must be
-    encrypted."""
+    encrypted. Raises ConnectionResetError if the client has gone."""
+    if transport.is_closing():  # sendfile would raise RuntimeError
+        raise ConnectionResetError("the client has gone")
     if isinstance(transport, SecuredTransport):
         data = os.pread(fd, min(count, PIECE_BYTES), offset)
         await response.write(data)
