@@ -4,6 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
+from strew.net.ports.datagram import Label
 from tests.support.virtual_fleet import Command, Member, Shape, VirtualFleet
 from tests.virtual.machines import Site
 from tests.virtual.network import KEEPALIVE, KEEPALIVE_IDLE, PACKET_BYTES, Endpoint
@@ -79,7 +80,7 @@ class Offices(VirtualFleet):
             target = network.machines.get(address[0])
             enters = address[0] == site.nat or (target is not None and target.site is site)
             if enters != (sender.machine.site is site):
-                kind = "gossip" if data[0] == 0x11 else "hash table"
+                kind = "gossip" if data[0] == Label.GOSSIP else "hash table"
                 counted[kind] += len(data) + UDP_HEADERS_BYTES
             send_datagram(sender, data, address)
 

@@ -300,9 +300,9 @@ def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
         bad = {
             "length": [
                 b"",
-                b"\x11",
-                b"\x11" + bytes(65_506),
-                b"\x12" * (CIPHER_OVERHEAD_BYTES - 1),
+                bytes([Label.GOSSIP]),
+                bytes([Label.GOSSIP]) + bytes(65_506),
+                bytes([Label.DHT]) * (CIPHER_OVERHEAD_BYTES - 1),
             ],
             "label": [b"\x00", b"\xff" * 100, krpc.encode(stranger.ping(b"bare"))],
             "tag": [
@@ -311,7 +311,9 @@ def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
                 DatagramCipher(foreign).encrypt(Label.GOSSIP, gossip),
             ],
             "replay": [question, question],
-            "malformed": [stranger.cipher.encrypt(label, b"\xc1") for label in (0x11, 0x12)],
+            "malformed": [
+                stranger.cipher.encrypt(label, b"\xc1") for label in (Label.GOSSIP, Label.DHT)
+            ],
         }
         for datagrams in bad.values():
             for datagram in datagrams:
