@@ -194,7 +194,7 @@ def test_a_release_is_upgraded(
 
     release.start_example("copying", cluster.machines[1], "model:v7")
     assert release.pod_has("copying", "/models/model", V7)
-    release.upgrade(VOLUMES)
+    release.upgrade(VOLUMES | {"node": {"follow": ["*"]}})  # with volumes, the default is nothing
     start_pod(cluster, "mounting", cluster.machines[1], "model:v7")
     assert release.pod_has("mounting", "/model/model", V7)
     release.push("model:v8", V8, EVERYWHERE)
