@@ -35,6 +35,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
+from strew.fleet_key import FleetKey
 from strew.security.access.tokens import PIN_BYTES
 from strew.security.certificates.files import (
     is_there,
@@ -46,6 +47,8 @@ from strew.security.certificates.files import (
 from strew.security.certificates.identity import (
     EPHEMERAL_URI,
     NODE_URI,
+    PUBLISH_URI,
+    SIGNER_URI,
     USE_URI,
     USER_DIGITS,
     USER_URI,
@@ -54,8 +57,13 @@ from strew.security.certificates.identity import (
     read_uri,
     zone_uri,
 )
-from strew.security.certificates.parsing import UNREADABLE, certified_by
+from strew.security.certificates.parsing import UNREADABLE, certified_by, names_in
+from strew.security.certificates.pem import TlsBytes
+from strew.security.trust import anchors
+from strew.security.trust.keys import member_key
 from strew.store.system.private import make_private
+
+AUTHORITY_NAME = "strew fleet"
 
 KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.pem"
@@ -126,13 +134,13 @@ class Applicant(NamedTuple):
 
 
 class Authority:
-    """The certificate authority in a folder. Use `make`, `open`, `in_file` or `derived`."""
+    """The certificate authority in a folder. Use `make`, `open`, `in_file` or `of_key`."""
 
     def __init__(
         self,
         key: ec.EllipticCurvePrivateKey,
         certificate: x509.Certificate,
-        folder: Path,
+        folder: Path | None,
         lineage: Sequence[x509.Certificate] = (),
     ) -> None:
         self._key = key
@@ -161,12 +169,14 @@ class Authority:
         return cls(key, certificate, folder)
 
     @classmethod
-    def derived(cls, secret: bytes, folder: Path, name: str, now: datetime.datetime) -> "Authority":
-        """An authority whose key follows from 32 random bytes, and is not saved. All machines that
-        derive it with the same name accept each other's certificates."""
-        number = int.from_bytes(secret[:31], "big") + 1  # below the order of the curve
+    def of_key(cls, secret: FleetKey) -> "Authority":
+        """The authority that follows from a fleet key or a ticket. All holders of the secret have
+        it, and accept each other's certificates. Its certificate names the signing key that
+        follows from the same secret; see `signer_in`."""
+        number = int.from_bytes(secret.proof(b"authority")[:31]) + 1  # below the curve's order
         key = ec.derive_private_key(number, ec.SECP256R1())
-        return cls(key, _root_certificate(key, name, now), folder)
+        uri = x509.UniformResourceIdentifier(SIGNER_URI + member_key(secret).public.raw.hex())
+        return cls(key, _root_certificate(key, AUTHORITY_NAME, None, names=[uri]), None)
 
     @classmethod
     def open(cls, folder: Path) -> "Authority":
@@ -217,13 +227,14 @@ class Authority:
         """The key, the certificate and the lineage, as `in_file` reads them."""
         return _key_pem(self._key) + pem_of(self.certificate) + self.lineage_pem
 
-    def successor(self) -> "Authority":
-        """A new authority that this one vouches for. It is not saved."""
-        key = ec.generate_private_key(ec.SECP256R1())
+    def successor(self, following: "Authority | None" = None) -> "Authority":
+        """An authority that this one vouches for: a new one, or `following`. It is not saved."""
         name = str(self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+        key = following._key if following else ec.generate_private_key(ec.SECP256R1())
+        root = following.certificate if following else _root_certificate(key, name, None)
         link = _root_certificate(key, name, None, signer=self._key)
         lineage = (link, *(self.lineage or (self.certificate,)))[:LINEAGE_MAX]
-        return Authority(key, _root_certificate(key, name, None), self._folder, lineage)
+        return Authority(key, root, self._folder, lineage)
 
     def succeeds(self, other: x509.Certificate) -> bool:
         """Whether this is the authority with that certificate, or has replaced it."""
@@ -280,11 +291,12 @@ class Authority:
         certified: Certified,
         public: PublicKey,
         hosts: Iterable[str],
-        now: datetime.datetime,
+        now: datetime.datetime | None,
         for_s: float = ISSUED_FOR_S,
     ) -> bytes:
         """Issue a certificate, in PEM, that says `certified` of a key. Of `hosts`, those are left
-        out that a certificate cannot name. Raises UsageError if it has too many patterns."""
+        out that a certificate cannot name. Without `now`, it is valid at any date. Raises
+        UsageError if it has too many patterns."""
         uris = [(NODE_URI if certified.is_node else USER_URI) + certified.digits]
         uris += map(read_uri, certified.reads)
         if certified.zone is not None:
@@ -295,6 +307,8 @@ class Authority:
             uris.append(EPHEMERAL_URI)
         if certified.use:
             uris.append(f"{USE_URI}{certified.use}")
+        if certified.publishes:
+            uris.append(PUBLISH_URI)
         if len(uris) > HOSTS_MAX:
             raise UsageError(f"{len(uris)} names in one certificate, at most {HOSTS_MAX}")
         names: list[x509.GeneralName] = list(map(x509.UniformResourceIdentifier, uris))
@@ -304,6 +318,13 @@ class Authority:
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, certified.digits)])
         alternatives = x509.SubjectAlternativeName(names[:HOSTS_MAX])
         return pem_of(self._sign(subject, public, alternatives, now, for_s))
+
+    def in_memory(self, certified: Certified, hosts: Iterable[str] = ()) -> TlsBytes:
+        """A new key with a certificate that is valid at any date, for a process that saves
+        neither. Its issuer could make another at any time, so dates would protect nothing."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        own = self.certify(certified, key.public_key(), hosts, None)
+        return TlsBytes(pem_of(self.certificate), own + self.lineage_pem, _key_pem(key))
 
     def secret(self, label: bytes) -> bytes:
         """32 bytes that only holders of this authority can compute."""
@@ -348,6 +369,7 @@ class Authority:
     def evict_all(self, names: Mapping[str, str], now: datetime.datetime) -> None:
         """Stop renewing the certificates issued until now to some peers, which are given with their
         names. Thread-safe. Raises DiskError."""
+        assert self._folder is not None
         path, at = self._folder / EVICTED_FILE, str(int(now.timestamp()))
         added = [" ".join([peer, at, *name.split()]).encode() for peer, name in names.items()]
         with self._evicting:
@@ -358,8 +380,7 @@ class Authority:
     def evicted(self) -> dict[str, float]:
         """Times of evictions by peer id, in unix seconds. Raises ConfigurationError if the file is
         invalid, and DiskError; then nothing is renewed."""
-        path = self._folder / EVICTED_FILE
-        if not is_there(path):
+        if self._folder is None or not is_there(path := self._folder / EVICTED_FILE):
             return {}
         hint = "each line must have a peer id and a unix time: correct it"
         until_s: dict[str, float] = {}
@@ -384,7 +405,7 @@ class Authority:
         subject: x509.Name,
         public: PublicKey,
         names: x509.SubjectAlternativeName,
-        now: datetime.datetime,
+        now: datetime.datetime | None,
         for_s: float,
         *,
         after: datetime.datetime | None = None,
@@ -392,14 +413,14 @@ class Authority:
         """Build and sign a certificate. With `after`, it begins later than that time."""
         if not 0 < for_s <= ISSUED_FOR_MAX_S:
             raise UsageError(f"a certificate lasts at most {ISSUED_FOR_MAX_S / 86_400:.0f} days")
-        skew_s = min(CLOCK_SKEW_S, for_s / SKEW_PARTS)
-        since = now - datetime.timedelta(seconds=skew_s)
+        (since, until), ca_until = ALWAYS, self.certificate.not_valid_after_utc
+        if now is not None:
+            since = now - datetime.timedelta(seconds=min(CLOCK_SKEW_S, for_s / SKEW_PARTS))
+            until = now + datetime.timedelta(seconds=for_s)
+            if ca_until <= now:
+                raise ConfigurationError("the authority's own certificate is no longer valid")
         if after is not None and since <= after:
             since = after + datetime.timedelta(seconds=1)
-        until = now + datetime.timedelta(seconds=for_s)
-        ca_until = self.certificate.not_valid_after_utc
-        if ca_until <= now:
-            raise ConfigurationError("the authority's own certificate is no longer valid")
         issuer = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
         usage = x509.ExtendedKeyUsage(
             [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -430,6 +451,7 @@ def _root_certificate(
     name: str,
     now: datetime.datetime | None,
     signer: ec.EllipticCurvePrivateKey | None = None,
+    names: Sequence[x509.GeneralName] = (),
 ) -> x509.Certificate:
     """The certificate of an authority, signed by its own key or by that of its predecessor."""
     signer = signer or key
@@ -439,7 +461,7 @@ def _root_certificate(
         until = now + datetime.timedelta(seconds=AUTHORITY_FOR_S)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _common_name(name))])
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    return (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
@@ -453,8 +475,19 @@ def _root_certificate(
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
         )
-        .sign(signer, hashes.SHA256())
     )
+    if names:
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+    return builder.sign(signer, hashes.SHA256())
+
+
+def signer_in(authority: x509.Certificate) -> anchors.PublicKey | None:
+    """The public signing key of the fleet key from which an authority follows; None if it follows
+    from no key. So a fleet key counts exactly as long as its authority does."""
+    for uri in names_in(authority).get_values_for_type(x509.UniformResourceIdentifier):
+        if uri.startswith(SIGNER_URI):
+            return anchors.PublicKey(bytes.fromhex(uri.removeprefix(SIGNER_URI)))
+    return None
 
 
 def is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:

@@ -7,7 +7,7 @@ CAs need not know this. Without such a URI the node id is a digest of the subjec
 then give to one machine only.
 
 URIs with `strew:read:` and a percent-encoded pattern limit which names the holder can read
-(strew.security.access.reading).
+(strew.security.access.reading). With `strew:publish`, the holder may also publish those names.
 
 A certificate that a tracker has issued by itself also has `strew:zone:` and the percent-encoded
 zone of its machine, `strew:enrolled:` with its `Enrolment`, and perhaps `strew:ephemeral`. If the
@@ -41,6 +41,8 @@ ZONE_URI = "strew:zone:"
 ENROLLED_URI = "strew:enrolled:"
 EPHEMERAL_URI = "strew:ephemeral"
 USE_URI = "strew:use:"
+PUBLISH_URI = "strew:publish"
+SIGNER_URI = "strew:signer:"
 
 NODE_HOST = "node.strew.internal"
 TRACKER_HOST = "tracker.strew.internal"
@@ -94,6 +96,10 @@ class Certified(msgspec.Struct, frozen=True):
     is_ephemeral: bool = False
     use: int = 0
     """Which use of its join token the machine was; see strew.security.certificates.uses."""
+    publishes: bool = False
+    """Whether the holder has shown a publish token, or has the fleet key."""
+    is_issuer: bool = False
+    """Whether the certificate has TRACKER_HOST. `Authority.certify` takes that from its hosts."""
 
     @property
     def is_node(self) -> bool:

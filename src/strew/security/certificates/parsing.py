@@ -1,5 +1,5 @@
 """Reads the identity from an X.509 certificate; strew.security.certificates.identity says how it is
-written there. Only profile strict imports this module, as `cryptography.x509` is slow to load."""
+written there. Import this module late, because `cryptography.x509` is slow to load."""
 
 import re
 from urllib.parse import unquote
@@ -13,7 +13,9 @@ from strew.security.certificates.identity import (
     EPHEMERAL_URI,
     NODE_DIGITS,
     NODE_URI,
+    PUBLISH_URI,
     READ_URI,
+    TRACKER_HOST,
     USE_URI,
     USER_DIGITS,
     USER_URI,
@@ -44,7 +46,8 @@ _USE = re.compile(USE_URI + r"([0-9]{1,9})")
 
 def certified_by(certificate: x509.Certificate) -> Certified:
     """The identity in a certificate. Raises DeniedError if it has none, or several."""
-    uris = _uris(certificate)
+    names = names_in(certificate)
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     reads = tuple(unquote(uri.removeprefix(READ_URI)) for uri in uris if uri.startswith(READ_URI))
     named = [uri for uri in uris if uri.startswith((NODE_URI, USER_URI))]
     if len(named) > 1:
@@ -60,7 +63,16 @@ def certified_by(certificate: x509.Certificate) -> Certified:
         zones = (unquote(uri.removeprefix(ZONE_URI)) for uri in uris if uri.startswith(ZONE_URI))
         zone = next(zones, None)
         use = next((int(match[1]) for match in map(_USE.fullmatch, uris) if match), 0)
-        return Certified(digits, reads, zone, _enrolment_in(uris), EPHEMERAL_URI in uris, use)
+        return Certified(
+            digits,
+            reads,
+            zone,
+            _enrolment_in(uris),
+            EPHEMERAL_URI in uris,
+            use,
+            publishes=PUBLISH_URI in uris,
+            is_issuer=TRACKER_HOST in names.get_values_for_type(x509.DNSName),
+        )
     if not list(certificate.subject):
         raise DeniedError(
             "the certificate has no identity: no strew URI and an empty subject",
@@ -100,11 +112,11 @@ def _enrolment_in(uris: list[str]) -> Enrolment | None:
     return None
 
 
-def _uris(certificate: x509.Certificate) -> list[str]:
+def names_in(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+    """The subject alternative names of a certificate. Raises DeniedError if they are malformed."""
     try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        return []
+        return x509.SubjectAlternativeName([])
     except UNREADABLE as error:  # duplicated or malformed extension
         raise DeniedError(f"the names in the certificate cannot be read: {error}") from None
-    return names.value.get_values_for_type(x509.UniformResourceIdentifier)
