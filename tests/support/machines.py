@@ -29,7 +29,12 @@ from typing import Any, Self
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.fleet_key import SECRET_BYTES, FleetKey
+from strew.security.certificates.authority import AUTHORITY_NAME, Authority
+from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.own import files_in
+from strew.settings.config import AUTHORITY_FILE
 from strew.store.target.parts import claims_path
+from tests.support.keyrings import keyring_of
 from tests.support.ports import own_port
 from tests.support.processes import PATIENCE_S, Done, Running, call, environment, run, until
 from tests.support.trees import same_bytes
@@ -47,18 +52,34 @@ Flags = Sequence[str]
 
 
 class Api:
-    """The HTTP API of one process, with the fleet's key."""
+    """The HTTP API of one process. It shows the certificate in a data folder, which is read again
+    when it has changed, or that of a TLS context. A `token` counts in place of the certificate."""
 
-    def __init__(self, port: int, key: FleetKey, tls: ssl.SSLContext | None = None) -> None:
-        self._root = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
-        self._tls = tls
-        self._token = key.node_token()
+    def __init__(self, port: int, shows: Path | ssl.SSLContext, token: str = "") -> None:
+        self._root, self._shows, self.token = f"https://127.0.0.1:{port}", shows, token
+        self._loaded: tuple[object, ssl.SSLContext] | None = None
+
+    @property
+    def tls(self) -> ssl.SSLContext:
+        """The context of its requests. Raises OSError if the folder has no certificate yet."""
+        if isinstance(self._shows, ssl.SSLContext):
+            return self._shows
+        files = files_in(self._shows)
+        stamp = files.stamp()
+        if self._loaded is None or (self._loaded[0] != stamp and None not in stamp):
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.load_cert_chain(files.certificate, files.key)
+            self._loaded = stamp, context
+        return self._loaded[1]
 
     def bytes(self, path: str, data: bytes | None = None) -> bytes:
         """The body of an answer to a GET, or to a POST of `data`; OSError if there is none."""
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        headers = {"Content-Type": "application/json"}
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
         request = urllib.request.Request(self._root + path, headers=headers, data=data)
-        with urllib.request.urlopen(request, timeout=ANSWER_WITHIN_S, context=self._tls) as answer:
+        with urllib.request.urlopen(request, timeout=ANSWER_WITHIN_S, context=self.tls) as answer:
             body = answer.read()
         assert isinstance(body, bytes)
         return body
@@ -240,13 +261,17 @@ class Fleet:
     """Trackers, nodes and commands in one folder. A context.
 
     It begins with `strew serve` and these `flags`, which is `serve`, listens `at` an address, and
-    answers `api`. An `empty` fleet begins with only a key, and its commands need `--at`.
+    answers `api`. It has no key: its nodes and commands get in as in the quick start, because they
+    can read the tracker's folder `data`. A fleet `with_key` gives its `key` to all processes. An
+    `empty` fleet begins with only that key, and its commands need `--at`.
     """
 
     tls: ssl.SSLContext | None = None
-    """How its processes are asked, where they are of profile strict."""
+    """How its processes are asked, if their certificates are hand-made."""
 
-    def __init__(self, folder: Path, *flags: str, empty: bool = False) -> None:
+    def __init__(
+        self, folder: Path, *flags: str, empty: bool = False, with_key: bool = False
+    ) -> None:
         assert not (empty and flags), "flags are for the tracker"
         self.folder, self.flags, self._is_empty = folder, flags, empty
         self.machines: dict[str, Machine] = {}
@@ -254,20 +279,22 @@ class Fleet:
         self.home = folder / "home"
         self.home.mkdir()
         self.env = environment(self.home)
+        self.data = self.home / DEFAULT_DATA / "serve"
+        if "--data" in flags:
+            self.data = folder / flags[flags.index("--data") + 1]
+        if empty or with_key:
+            self.key = FleetKey(secrets.token_bytes(SECRET_BYTES))
+            self.env["STREW_FLEET_KEY"] = self.key.text
 
     def __enter__(self) -> Self:
         if self._is_empty:
-            self.key = FleetKey(secrets.token_bytes(SECRET_BYTES))
-            self.env["STREW_FLEET_KEY"] = self.key.text
             return self
         try:
             listen = () if "--listen" in self.flags else ("--listen", f"127.0.0.1:{own_port()}")
             self.serve = self.start("serve", *listen, *self.flags)
             port = int(self.serve.event("listening")["port"])
-            key_file = self.home / DEFAULT_DATA / "serve/fleet.key"
-            self.key = FleetKey.parse(key_file.read_text().strip())
             self.at = self.env["STREW_AT"] = f"127.0.0.1:{port}"
-            self.api = Api(port, self.key, self.tls)
+            self.api = Api(port, self.tls or self.data)
         except BaseException:
             self._end()
             raise
@@ -329,7 +356,15 @@ class Fleet:
         return self.add(name, ["serve"], flags, **options)
 
     def api_of(self, machine: Machine) -> Api:
-        return Api(machine.port, self.key, self.tls)
+        return Api(machine.port, self.tls or machine.data)
+
+    def keyring(self, node: str = "", **options: Any) -> Keyring:
+        """`keyring_of` a member of this fleet that runs in the test's own process."""
+        if self._is_empty:
+            return keyring_of(node, of=self.key, **options)
+        assert (self.data / AUTHORITY_FILE).exists(), "its tracker has no authority"
+        authority = Authority.in_file(self.data / AUTHORITY_FILE, AUTHORITY_NAME)
+        return keyring_of(node, of=authority, **options)
 
     def knows(self, *names: str) -> None:
         """Wait until the fleet's own tracker has heard of these machines."""
@@ -370,6 +405,10 @@ class Fleet:
         done = self.call(*words)
         assert done.code == 0 and done.final["type"] == "result", done.out + done.err
         return done.final
+
+    def token(self, role: str, *flags: str) -> str:
+        """A new token. An `empty` fleet needs `--at` among the flags."""
+        return str(self.ask("token", "new", "--role", role, *flags)["token"])
 
     def push(self, path: Path, reference: str) -> Manifest:
         """Publish at the fleet's own tracker; nodes fetch from now on."""

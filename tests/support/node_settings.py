@@ -2,11 +2,9 @@
 
 from pathlib import Path
 
-from strew.fleet_key import FleetKey
 from strew.settings.config import load
 from strew.settings.settings import Settings
-
-KEY = FleetKey(b"k" * 32)
+from tests.support.keyrings import KEY as KEY
 
 
 def settings_in(folder: Path) -> Settings:

@@ -1,4 +1,4 @@
-"""A fleet of real processes with profile strict, and certificates for its machines and users."""
+"""A fleet of real processes with hand-made certificates for its machines and users."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Strict(Fleet):
         return self.node(name, *flags, *shown(files))
 
     def variables_of(self, somebody: dict[str, str]) -> dict[str, str]:
-        """The fleet's variables, with these instead of its profile and certificate."""
+        """The fleet's variables, with these instead of its certificate."""
         return {name: text for name, text in self.env.items() if name not in variables()} | somebody
 
     def call_as(self, *words: str, env: dict[str, str]) -> Done:
@@ -48,10 +48,9 @@ def shown(files: TlsFiles) -> tuple[str, ...]:
 
 
 def variables(files: TlsFiles | None = None) -> dict[str, str]:
-    """The same as environment variables, with profile and CA."""
+    """The same as environment variables, with the CA."""
     found = files or TlsFiles(Path(), Path(), Path())
     return {
-        "STREW_PROFILE": "strict",
         "STREW_TLS_CA": str(found.ca),
         "STREW_TLS_CERT": str(found.certificate),
         "STREW_TLS_KEY": str(found.key),

@@ -10,12 +10,13 @@ import json
 import math
 import os
 import signal
+import ssl
 import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from strew import clocks
@@ -24,6 +25,7 @@ from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.files import write_private, write_public
 from strew.security.key_files import new_signing_key
+from tests.support.keyrings import keyring_of
 from tests.support.virtual_hosts import Host
 from tests.virtual.machines import Link, Site
 from tests.virtual.network import Endpoint
@@ -54,6 +56,7 @@ class Shape:
     has_nat: bool = False
     has_zones: bool = False
     is_strict: bool = False
+    """Whether its certificates are hand-made."""
     will_lock: bool = False
     layout: str = "flat"
     has_hooks: bool = False
@@ -203,6 +206,11 @@ class VirtualFleet:
     def servers(self) -> list[Member]:
         return [host for host in self.hosts.values() if host.role and not host.is_retired]
 
+    @cached_property
+    def tls(self) -> ssl.SSLContext:
+        """The context with which a test asks any process, as long as the fleet key counts."""
+        return keyring_of(of=self.key).client
+
     def log(self, text: str) -> None:
         self.world.scheduler.record(text.encode())
         self._log(f"{self.now:9.3f} {text}")
@@ -238,7 +246,7 @@ class VirtualFleet:
             write_public(certificate, issued.certificate)
             write_private(key, issued.key)
             authority = self.world.folder / "authority" / CERTIFICATE_FILE
-            env |= {"STREW_PROFILE": "strict", "STREW_TLS_CA": str(authority)}
+            env |= {"STREW_TLS_CA": str(authority)}
             env |= {"STREW_TLS_CERT": str(certificate), "STREW_TLS_KEY": str(key)}
 
     def _configure(self, host: Member) -> None:
@@ -285,8 +293,9 @@ class VirtualFleet:
         self.world.switch_off(host.machine)
 
     def new_token(self, *role: str) -> str:
-        words = ["token", "new", "--role", *role, "--data", str(self.hosts["tracker1"].data)]
-        made = self.command("token", {}, words, machine="tracker1")
+        first = self.shape.origins[0]
+        words = ["token", "new", "--role", *role, "--data", str(self.hosts[first].data)]
+        made = self.command("token", {}, words, machine=first)
         assert made.code == 0, made
         return made.last["token"]
 

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any, Self
 
 from strew.fleet_key import FleetKey
-from strew.security.fleet_state import STATE_FILE
 from tests.support.processes import Done
 from tests.virtual.machines import Site
 from tests.virtual.processes import Pipe, Process
@@ -94,7 +93,7 @@ class Host:
         return self
 
     def with_only_an_id(self) -> None:
-        """Make a data folder that has been used, and has neither a state nor an authority."""
+        """Make a data folder that has been used, and has no authority."""
         self.data.mkdir(mode=0o700)
         (self.data / "node.id").write_text(os.urandom(16).hex())
 
@@ -119,11 +118,6 @@ class Host:
     def has(self, tag: int) -> bool:
         path = self.into / "secret-file"
         return path.exists() and path.read_bytes().endswith(b"%d" % tag)
-
-    @property
-    def state(self) -> str:
-        path = self.data / STATE_FILE
-        return path.read_text().strip() if path.exists() else ""
 
 
 def with_key(world: World, name: str, **env: str) -> Host:
