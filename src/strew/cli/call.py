@@ -45,7 +45,7 @@ EXAMPLES: dict[str, str] = {
     "get": "strew get app:1.0 -o app.bin --at 10.0.0.1",
     "key": "strew key new release.key",
     "lab": "sudo strew lab",
-    "lock": "strew lock --dry-run",
+    "lock": "strew lock",
     "ls": "strew ls --at 10.0.0.1",
     "mirror": "sudo strew mirror install containerd",
     "node": "strew node --join 10.0.0.1 --listen 0.0.0.0 --follow 'app:*' --into app",
@@ -125,6 +125,7 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
     for name, value in parsed:
         out.json, out.quiet = value.json, value.quiet
         bound.arguments[name] = out
+    out.take_warnings()
     if parsed and command.name in _PACKING:
         _warn_without_zstd(out)
     if not gc.isenabled():

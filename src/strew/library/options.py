@@ -1,6 +1,7 @@
 """Settings as keyword arguments."""
 
 import os
+import warnings
 from collections.abc import Sequence
 from typing import Any, TypedDict
 
@@ -35,9 +36,9 @@ class Options(TypedDict, total=False):
         pack: "auto", "always" or "never": whether chunks travel compressed or as patches.
         data: The data folder.
         zone: Where this machine is, such as "eu/fra/rack7".
-        profile: "shared-key" or "strict".
-        tls_ca, tls_cert, tls_key: In profile strict, the files of the fleet's CA, of the user's
-            certificate, and of its private key.
+        tls_ca, tls_cert, tls_key: With hand-made certificates, the files of the fleet's CA, of the
+            user's certificate, and of its private key.
+        profile: It is ignored, with a warning.
         config: The settings file.
 
     Raises:
@@ -75,6 +76,8 @@ def settings_of(options: Options) -> Settings:
     flags = {name.replace("_", "-"): _text_of(value) for name, value in options.items()}
     config = flags.pop("config", None)
     found = load(flags, config_path=None if config is None else str(config))
+    if found.warning:
+        warnings.warn(found.warning, FutureWarning, stacklevel=1)
     settings = found.settings
     if found.origins["at"].source is Precedence.DEFAULT:
         key = FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None

@@ -23,7 +23,7 @@ import msgspec
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
 from strew.security.certificates.own import has_enrolled
 from strew.settings.hub import ENDPOINT, hub_in
-from strew.settings.keys import KEYS, RATE_BOTH, SETTINGS
+from strew.settings.keys import IGNORED, KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import (
     is_missing_file,
     read_database,
@@ -57,7 +57,7 @@ _SECRETS = {"fleet-key": read_fleet_key, "state": read_database}
 """Readers of the secrets that are not tokens."""
 
 _NEVER_EMPTY = ("at", "trust")
-"""Lists that an empty flag must not clear. Without trusted keys, every member may publish."""
+"""Lists that an empty flag must not clear. Without them, more publishers are trusted."""
 
 _PRINTED = re.compile("[\u00a0\u2018\u2019\u201c\u201d\u201e]")
 """Spaces and quotes inserted by word processors and web pages."""
@@ -107,6 +107,8 @@ class Configuration:
     """The keys for which the file has another value than a flag or a variable, which wins."""
     deleted_token: str = ""
     """The file in join-token, if it is gone and no longer needed."""
+    warning: str = ""
+    """Names the settings that were given but are ignored; empty if there are none."""
 
 
 class _Given(msgspec.Struct, frozen=True):
@@ -139,6 +141,7 @@ def load(
         *of_file,
         _from_defaults(environ, role),
     ]
+    warning = _drop_ignored(layers)
     deleted = _drop_deleted_token(layers, role)
     for layer in layers:
         for key, given in layer.items():
@@ -146,7 +149,8 @@ def load(
             _parse(KEYS[key], given, role)
     for section, layer in written.items():
         for key, given in layer.items():
-            if not KEYS[key].secret:  # only the other process may be able to read its key files
+            # only the other process may be able to read its key files
+            if key not in IGNORED and not KEYS[key].secret:
                 _parse(KEYS[key], given, section)
     values: dict[str, Any] = {}
     origins: dict[str, Origin] = {}
@@ -164,8 +168,19 @@ def load(
                 overridden.append(setting.key)
     is_file_named = bool(config_path or environ.get("STREW_CONFIG"))
     return Configuration(
-        Settings(**values), origins, file, is_file_named, text, tuple(overridden), deleted
+        Settings(**values), origins, file, is_file_named, text, tuple(overridden), deleted, warning
     )
+
+
+def _drop_ignored(layers: Sequence[dict[str, _Given]]) -> str:
+    """Take out the keys that have no effect. Returns one warning for all of them."""
+    found = [
+        f"{layer.pop(key).origin} ({reason})"
+        for key, reason in IGNORED.items()
+        for layer in layers
+        if key in layer
+    ]
+    return f"remove these settings, which have no effect: {'; '.join(found)}" if found else ""
 
 
 def _drop_deleted_token(layers: Sequence[dict[str, _Given]], role: Role) -> str:
@@ -202,7 +217,7 @@ def nearest_key(key: str) -> str | None:
 def unknown_variables(environ: Mapping[str, str]) -> list[str]:
     """The variables STREW_* that mean nothing to a node or a tracker. They are no error, because
     hooks, Kubernetes and users' own scripts set such names too."""
-    known = {*map(variable_for, (*KEYS, "config", "debug", "json", "quiet"))}
+    known = {*map(variable_for, (*KEYS, *IGNORED, "config", "debug", "json", "quiet"))}
     given = (name for name, text in environ.items() if text and name.startswith("STREW_"))
     return sorted(name for name in given if name not in known)
 
@@ -255,7 +270,7 @@ def _from_flags(flags: Mapping[str, FlagValue]) -> dict[str, _Given]:
         if value is None or value == () or value == []:
             continue
         texts = (value,) if isinstance(value, str) else tuple(value)
-        layer[key] = _Given(texts, Origin(Precedence.FLAG, KEYS[key].flag))
+        layer[key] = _Given(texts, Origin(Precedence.FLAG, f"--{key}"))
     return layer
 
 
@@ -264,7 +279,7 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, _Given]:
     removed, because Docker's --env-file keeps them. The fleet key can also be a systemd credential,
     which is empty if the machine joins with a token."""
     layer: dict[str, _Given] = {}
-    for key in KEYS:
+    for key in (*KEYS, *IGNORED):
         variable = variable_for(key)
         text = environ.get(variable, "").strip("\r\n")
         if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
@@ -320,14 +335,17 @@ def _from_file(path: Path, text: str) -> dict[str, dict[str, _Given]]:
 def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: object) -> None:
     """Add a value from the file; `rate_up` is accepted for `rate-up`."""
     origin = Origin(Precedence.FILE, f"{path}: {where}{key}")
-    setting = KEYS.get(key.lower().replace("_", "-"))
+    known = key.lower().replace("_", "-")
+    if known in IGNORED:
+        layer[known] = _Given((), origin)
+        return
+    setting = KEYS.get(known)
     if setting is None:
         near = nearest_key(key)
         raise ConfigurationError(
             f"{path}: unknown key {where}{quoted(key)}",
             hint=f"did you mean {near!r}?" if near else "'strew config explain' lists all keys",
         )
-    known = setting.key
     if known in layer:
         raise ConfigurationError(f"{origin}: set twice", hint=f"also as {layer[known].origin}")
     if setting.unit == "command":

@@ -35,6 +35,13 @@ SETTINGS: dict[str, Setting] = _collect()
 KEYS: dict[str, Setting] = {setting.key: setting for setting in (*SETTINGS.values(), RATE_BOTH)}
 """All settings by key."""
 
+IGNORED: dict[str, str] = {
+    "profile": "every fleet uses certificates",
+    "publish-token": "machines cannot publish, but a fleet key can until 'strew lock'",
+    "signed-requests": "tokens travel only inside TLS",
+}
+"""Keys that are accepted but have no effect, each with the reason for its warning."""
+
 
 def shown(setting: Setting, value: object) -> str:
     """The text of a value; secrets are hidden, also those in a URL or a command."""

@@ -20,6 +20,8 @@ SECRET_FILE_MAX_BYTES: Final = 4096
 
 FLEET_KEY_DIGITS: Final = 64
 
+_KEY_HINT: Final = "give the whole key that the fleet was set up with, or use a token in its place"
+
 _HEX_KEY = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
 _AROUND: Final = " \t\r\n\"'\u00a0\u200b\u2018\u2019\u201c\u201d\ufeff"
 """Quotes stay when Docker reads --env-file; the others come with copied text."""
@@ -42,7 +44,7 @@ def read_fleet_key(text: str) -> str:
     if not _HEX_KEY.fullmatch(content):
         raise UsageError(
             f"file {str(path)!r} does not hold 64 hex digits",
-            hint="'strew serve' makes a key and prints it in its join line",
+            hint=_KEY_HINT,
         )
     return content.lower()
 
@@ -130,7 +132,7 @@ def _no_fleet_key(typed: str) -> UsageError:
         found = f"character {wrong} is not one"
     return UsageError(
         f"neither a fleet key nor a file: a fleet key has {FLEET_KEY_DIGITS} hex digits, {found}",
-        hint="copy it whole from the join line of 'strew serve'",
+        hint=_KEY_HINT,
     )
 
 

@@ -26,9 +26,6 @@ ZONE_MAX_CHARS = 64
 AUTO = "auto"
 """The value of a setting that the process chooses by itself."""
 
-SHARED_KEY = "shared-key"
-"""The default profile, as help and manual call it. Its value is `lab`, its first name."""
-
 HOST_MAX_CHARS = 253
 """The limit of DNS (RFC 1035, section 2.3.4)."""
 
@@ -273,12 +270,6 @@ def parse_yes_or_no(text: str) -> bool:
     if word not in (*_YES, *_NO):
         raise UsageError(f"{quoted(text)} is neither yes nor no")
     return word in _YES
-
-
-def parse_profile(text: str) -> str:
-    """The value of a profile, by either of its names."""
-    name = parse_choice((SHARED_KEY, "strict"), {"lab": SHARED_KEY})(text)
-    return "lab" if name == SHARED_KEY else name
 
 
 def parse_choice(

@@ -31,7 +31,6 @@ from strew.settings.quantity import (
     parse_size_or_share,
 )
 from strew.settings.setting import (
-    SHARED_KEY,
     Setting,
     parse_choice,
     parse_collector,
@@ -45,7 +44,6 @@ from strew.settings.setting import (
     parse_label,
     parse_listen,
     parse_network,
-    parse_profile,
     parse_repository,
     parse_size_or_none,
     parse_upstream,
@@ -56,9 +54,6 @@ from strew.settings.timetable import Rate, parse_rate_or_timetable
 
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
-Profile = Literal["lab", "strict"]
-"""Users know `lab` as shared-key. --json and the HTTP API show the value `lab`."""
-
 Mirror = Literal["url", "hf", "oci"]
 OciPrivate = Literal["skip", "own", "challenge"]
 Layout = Literal["flat", "releases"]
@@ -213,7 +208,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "fleet-key",
             str,  # strew.settings.config reads the file
-            "the fleet's secret: a file with 64 hex digits, or the digits themselves",
+            "optional root secret, with which machines join and commands publish without a token: "
+            "a file with 64 hex digits, or the digits themselves",
             unit="file or 64 hex digits",
             secret=True,
         ),
@@ -247,46 +243,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="host name",
             many=HOSTS_MAX,
             raising="allows DNS rebinding attacks: list only names that you control",
-        ),
-    ]
-    profile: Annotated[
-        Profile,
-        Setting(
-            "profile",
-            parse_profile,
-            "with shared-key (also called lab), the fleet key gives access; strict requires a "
-            "certificate for each machine",
-            default=SHARED_KEY,
-            unit=f"{SHARED_KEY}|strict",
-            raising="strict: TLS 1.3 with client certificates on every TCP connection, only "
-            "publishers named with --trust; does not start if any of these is missing",
-            lowering="shared-key: every machine with the fleet key can publish",
-        ),
-    ]
-    publish_token: Annotated[
-        bool,
-        Setting(
-            "publish-token",
-            parse_yes_or_no,
-            "require a token to publish here ('strew token new'); always on in a locked fleet",
-            default="no",
-            unit="yes|no",
-            raising="a stolen fleet key is not enough to publish here; set --trust on the nodes "
-            "as well",
-            lowering="every machine with the fleet key can publish",
-        ),
-    ]
-    signed_requests: Annotated[
-        bool,
-        Setting(
-            "signed-requests",
-            parse_yes_or_no,
-            "in a fleet that is not locked, refuse bearer tokens that can change something",
-            default="no",
-            unit="yes|no",
-            raising="nobody can use a token copied from the network; shuts out programs that "
-            "send such tokens",
-            lowering="curl can publish and take part; others can copy its tokens",
         ),
     ]
     plain_payload: Annotated[

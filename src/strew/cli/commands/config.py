@@ -27,7 +27,7 @@ from strew.client.machine.data_folders import sudo_hint
 from strew.errors import ConfigurationError, NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import KEYS, SETTINGS, shown
-from strew.settings.setting import SHARED_KEY, Setting
+from strew.settings.setting import Setting
 
 app = command_app(
     "config", "Show settings, what they mean and where their values come from, and reload them."
@@ -58,8 +58,7 @@ def show(
     for field, setting in SETTINGS.items():
         value = shown(setting, getattr(found.settings, field))
         where = found.origins[field]
-        text = SHARED_KEY if (field, value) == ("profile", "lab") else value
-        rows.append((setting.key, text or "-", str(where)))
+        rows.append((setting.key, value or "-", str(where)))
         settings[setting.key] = {
             "value": value,
             "source": where.source.name.lower(),

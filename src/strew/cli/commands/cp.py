@@ -18,6 +18,7 @@ from strew.cli.inputs.flags import (
     configuration,
     deadline_in,
     flag,
+    ignored,
     setting,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags, switch
@@ -35,6 +36,7 @@ from strew.client.deadlines import deadline
 from strew.client.source_addresses import is_address, name_in
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.errors import UsageError, quoted
+from strew.settings.keys import IGNORED
 from strew.store.system.textfile import expanded
 
 app = command_app(
@@ -115,7 +117,7 @@ _UNSHOWN = Parameter(show=False)
 class _FetchFlags:
     """The flags with which an artifact is fetched from a fleet first. Other sources need none."""
 
-    profile: Annotated[Text, setting("profile"), _UNSHOWN] = None
+    profile: Annotated[Text, ignored("profile")] = None
     tls_ca: Annotated[Text, setting("tls-ca"), _UNSHOWN] = None
     tls_cert: Annotated[Text, setting("tls-cert"), _UNSHOWN] = None
     tls_key: Annotated[Text, setting("tls-key"), _UNSHOWN] = None
@@ -134,7 +136,7 @@ class _FetchFlags:
         if source.lower().startswith(ARTIFACT_ID_PREFIX):
             return []
         given = (name for name, value in dataclasses.asdict(self).items() if value is not None)
-        return [f"--{name.replace('_', '-')}" for name in given]
+        return [f"--{name.replace('_', '-')}" for name in given if name not in IGNORED]
 
 
 _NO_FLEET = _FetchFlags()

@@ -13,6 +13,7 @@ from typing import Annotated, TypeVar, dataclass_transform
 from strew.cli.inputs.packaged import with_unit
 from strew.cli.inputs.parameters import Heading, Parameter
 from strew.cli.inputs.process_list import hide_arguments
+from strew.cli.terminal.printer import warn_once
 from strew.content.selection import Selection
 from strew.errors import UsageError, without_credentials
 from strew.settings.config import Configuration, FlagValue, Role, load
@@ -92,10 +93,7 @@ _ADVANCED_KEYS = frozenset(
         "name-life",
         "neighbours",
         "otlp-endpoint",
-        "profile",
-        "publish-token",
         "sign-with",
-        "signed-requests",
         "plain-payload",
         "upload-slots",
         "keep-owners",
@@ -130,6 +128,11 @@ def setting(key: str, *, default: str = "") -> Parameter:
         ),
         group=ADVANCED if key.startswith("tls-") or key in _ADVANCED_KEYS else SETTINGS,
     )
+
+
+def ignored(key: str) -> Parameter:
+    """The hidden flag of a key of strew.settings.keys.IGNORED."""
+    return Parameter(name=f"--{key}", negative="", show=False)
 
 
 def flag(name: str, about: str, *, short: str = "") -> Parameter:
@@ -249,9 +252,9 @@ class SiteFlags:
 
 @_settings_group
 class TlsFlags:
-    """The flags for all commands that use TLS in profile strict."""
+    """The flags for hand-made certificates."""
 
-    profile: Annotated[Text, setting("profile")] = None
+    profile: Annotated[Text, ignored("profile")] = None
     tls_ca: Annotated[Text, setting("tls-ca")] = None
     tls_cert: Annotated[Text, setting("tls-cert")] = None
     tls_key: Annotated[Text, setting("tls-key")] = None
@@ -343,8 +346,8 @@ class ProcessFlags(SiteFlags):
 
     listen: Annotated[Text, setting("listen")] = None
     allow_host: Annotated[Texts, setting("allow-host")] = None
-    publish_token: Annotated[bool | None, setting("publish-token")] = None
-    signed_requests: Annotated[bool | None, setting("signed-requests")] = None
+    publish_token: Annotated[bool | None, ignored("publish-token")] = None
+    signed_requests: Annotated[bool | None, ignored("signed-requests")] = None
     plain_payload: Annotated[bool | None, setting("plain-payload")] = None
     upload_slots: Annotated[Text, setting("upload-slots")] = None
     neighbours: Annotated[Text, setting("neighbours")] = None
@@ -441,6 +444,8 @@ def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:
                 text = "yes" if value is True else value
                 given[field.name.replace("_", "-")] = text
     found = load(given, config_path=config_path, role=role)
+    if found.warning:
+        warn_once(found.warning)
     texts = ((key, text) for key, text in given.items() if isinstance(text, str))
     hide_arguments(text for key, text in texts if _is_secret(key, text))
     return found
@@ -448,6 +453,6 @@ def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:
 
 def _is_secret(key: str, text: str) -> bool:
     """Whether a flag has a secret itself, and not the name of a file with it."""
-    if KEYS[key].secret:
+    if key in KEYS and KEYS[key].secret:
         return not os.path.lexists(text)
     return without_credentials(text) != text

@@ -6,9 +6,11 @@ With `--json`, stdout has one JSON object per line. Only the last one has the ty
 
 import json as json_text
 import sys
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
+from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import cache
 from typing import TYPE_CHECKING, Any, TextIO
 
 from strew.cli.terminal.progress import ProgressLines
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
     from strew.content.digest import ArtifactId
 
 PROGRAM = "strew"
+
+_WARN: ContextVar[Callable[[str], None]] = ContextVar("warn")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -65,6 +69,10 @@ class Printer:
             self.event("warning", message=text)
         else:
             write(sys.stderr, f"{PROGRAM}: warning: {clean_lines(text)}\n")
+
+    def take_warnings(self) -> None:
+        """Print what `warn_once` is given from now on."""
+        _WARN.set(cache(self.warn))
 
     def result(self, **fields: Any) -> None:
         """Finish a successful run with its result. Call it at most once."""
@@ -115,6 +123,12 @@ class Printer:
     def _write_json(self, fields: Mapping[str, Any]) -> None:
         # ASCII only: independent of the locale, and preserves file names that are not UTF-8
         write(sys.stdout, json_text.dumps(fields, separators=(",", ":")) + "\n")
+
+
+def warn_once(text: str) -> None:
+    """Print a warning of the running command, unless it has been printed. A command may read its
+    settings several times."""
+    _WARN.get(Printer().warn)(text)
 
 
 def write(stream: TextIO, text: str) -> None:
