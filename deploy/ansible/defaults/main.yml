@@ -22,10 +22,6 @@ strew_installer: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}"
 # Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.4.0-1.
 strew_version: ""
 
-# With `strict`, the role locks the fleet, which cannot be undone. With `shared-key` or `lab`, the
-# fleet is not locked. Give all machines the same value.
-strew_profile: shared-key
-
 # Address or host name at which the other machines reach this one.
 strew_address: "{{ ansible_facts.default_ipv4.address }}"
 strew_serve_port: 7300

@@ -20,7 +20,7 @@
   ansible.builtin.apt:
     name: >-
       {{ ['strew' if strew_version in ['', 'latest'] else 'strew=' ~ strew_version]
-         + (['polkitd'] if strew_hook_may else []) + (['openssl'] if strew_is_strict else []) }}
+         + (['polkitd'] if strew_hook_may else []) + (['openssl'] if strew_is_hand_made else []) }}
     state: "{{ 'latest' if strew_version == 'latest' else 'present' }}"
     allow_downgrade: true
     update_cache: true

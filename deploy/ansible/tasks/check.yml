@@ -1,7 +1,8 @@
-# Defaults and variables of the play are not in hostvars, but facts are.
-- name: Note the profile of each machine
-  ansible.builtin.set_fact:
-    strew_profile_here: "{{ strew_profile }}"
+- name: Warn of variables without effect
+  ansible.builtin.debug:
+    msg: "{{ item }} is ignored: each machine has a certificate of its own, and no node can publish. Remove it."
+  loop: "{{ query('ansible.builtin.varnames', '^strew_') | intersect(strew_ignored) }}"
+  run_once: true
 
 - name: Check the names and types of the variables
   ansible.builtin.assert:
@@ -28,7 +29,8 @@
   loop:
     - kind: names
       wrong: >-
-        {{ query('ansible.builtin.varnames', '^strew_') | difference(given + derived + strew_results) }}
+        {{ query('ansible.builtin.varnames', '^strew_')
+           | difference(given + derived + strew_results + strew_ignored) }}
       otherwise: The role has no such variable. It has {{ given | join(', ') }}.
     - kind: texts
       wrong: "{{ texts | dict2items | rejectattr('value') | map(attribute='key') | list }}"
@@ -54,12 +56,6 @@
     - variable: strew_serve_group
       holds: "{{ groups[strew_serve_group] | default([]) | length > 0 }}"
       otherwise: The group {{ strew_serve_group }} must have at least one machine.
-    - variable: strew_profile
-      holds: >-
-        {{ strew_profile in ['shared-key', 'lab', 'strict'] and strew_profile ==
-           hostvars[groups[strew_serve_group] | default([]) | first | default(inventory_hostname)]
-           .strew_profile_here | default(strew_profile) }}
-      otherwise: strew_profile must be shared-key or strict, and the same on all machines.
     - variable: strew_repository_key
       holds: >-
         {{ strew_repository == '' or strew_repository_key != '' or strew_repository_unsigned | bool }}
@@ -94,5 +90,5 @@
         {{ (strew_serve_settings | list + strew_node_settings | list)
            | intersect(['data', 'fleet-key', 'fleet_key', 'state']) | length == 0 }}
       otherwise: >-
-        The role takes the keys from the data folder of the package, so it cannot be used with the
-        settings data, fleet-key and state.
+        The role lets machines in with tokens from the data folder of the package, so it cannot be
+        used with the settings data, fleet-key and state.

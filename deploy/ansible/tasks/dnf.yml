@@ -20,7 +20,7 @@
   ansible.builtin.dnf:
     name: >-
       {{ ['strew' if strew_version in ['', 'latest'] else 'strew-' ~ strew_version]
-         + (['polkit'] if strew_hook_may else []) + (['openssl'] if strew_is_strict else []) }}
+         + (['polkit'] if strew_hook_may else []) + (['openssl'] if strew_is_hand_made else []) }}
     state: "{{ 'latest' if strew_version == 'latest' else 'present' }}"
     allow_downgrade: true
     disable_gpg_check: "{{ strew_repository != '' and strew_repository_key == '' }}"

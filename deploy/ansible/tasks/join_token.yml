@@ -1,6 +1,13 @@
 # Gives a join token to each node that needs a certificate: a new one, one of another fleet, or one
-# whose zone changes. A node that has the fleet key gets its certificate by itself, until the fleet
-# is locked. One token serves all these machines, which use it up.
+# whose zone changes. One token serves all these machines, which use it up.
+
+- name: Ask which fleet the tracker has
+  ansible.builtin.shell: set -- {{ strew_serve_data }}; {{ strew_print_fleet }}
+  delegate_to: "{{ strew_serve_host }}"
+  run_once: true
+  register: strew_fleet
+  changed_when: false
+  check_mode: false
 
 - name: Note whether the node needs a join token
   vars:
@@ -10,8 +17,7 @@
   ansible.builtin.set_fact:
     strew_needs_token: >-
       {{ has | select('match', 'zone') | list != zone_lines
-         or has | select('match', 'fleet ') | difference(strew_way.stdout_lines) | length > 0
-         or not ('certificate' in has or ('key' in has and not strew_is_locked)) }}
+         or has | select('match', strew_fleet.stdout or 'fleet ') | list == [] }}
 
 - name: Make a join token
   vars:
@@ -34,7 +40,6 @@
     owner: strew
     group: strew
     mode: "0600"
-  register: strew_secret_file
   no_log: true
   diff: false
   when: strew_needs_token

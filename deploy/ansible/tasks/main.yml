@@ -1,4 +1,4 @@
-# `serve` comes first: it makes the keys that the nodes need, and an upgrade begins with it.
+# `serve` comes first: it makes the tokens that the nodes need, and an upgrade begins with it.
 
 - name: Check the variables
   ansible.builtin.import_tasks: check.yml
@@ -16,22 +16,34 @@
       run_once: true
       when: hostvars[item].ansible_facts.default_ipv4 is not defined
 
-    - name: Find the trackers that have a fleet
-      ansible.builtin.stat:
-        path: "{{ strew_serve_data }}/fleet.key"
+    - name: Look at what the trackers have
+      ansible.builtin.shell: |
+        test ! -e {{ strew_serve_data }}/admin.token || echo started
+        test ! -e {{ strew_tls }}/ca/ca.pem || echo hand-made
+        set -- {{ strew_serve_data }}; {{ strew_print_fleet }}
       delegate_to: "{{ item }}"
       loop: "{{ groups[strew_serve_group] }}"
       run_once: true
-      register: strew_tracker_keys
+      register: strew_trackers_have
+      changed_when: false
+      check_mode: false
 
     - name: Check that the trackers have one fleet
       ansible.builtin.assert:
         that: >-
-          strew_tracker_keys.results | selectattr('stat.exists') | map(attribute='stat.checksum')
+          strew_trackers_have.results | map(attribute='stdout_lines') | flatten | select('match', 'fleet ')
           | unique | list | length < 2
         fail_msg: >-
-          The trackers {{ strew_in_fleet | join(', ') }} have different fleet keys. Stop strew-serve
+          The trackers {{ strew_in_fleet | join(', ') }} belong to different fleets. Stop strew-serve
           on the one that is to join the others, and move {{ strew_serve_data }} away.
+        quiet: true
+
+    - name: Check that further trackers can join
+      ansible.builtin.assert:
+        that: not (strew_has_several_trackers and strew_is_hand_made)
+        fail_msg: >-
+          The group {{ strew_serve_group }} must have exactly one machine while the fleet has hand-made
+          certificates.
         quiet: true
 
     - name: Set up the first tracker
@@ -60,22 +72,6 @@
   changed_when: false
   check_mode: false
 
-- name: Look at the fleet
-  ansible.builtin.import_tasks: way.yml
-
 - name: Set up the nodes
   ansible.builtin.include_tasks: node.yml
   when: strew_node_group in group_names
-
-# It refuses while it would shut something out, such as a node that has just started and has no
-# certificate yet. With `serial` it waits for the last batch of machines.
-- name: Lock the fleet
-  ansible.builtin.command: strew lock {{ strew_as_owner }}
-  delegate_to: "{{ strew_serve_host }}"
-  run_once: true
-  register: strew_locking
-  until: strew_locking is succeeded
-  retries: 5
-  delay: 3
-  changed_when: true
-  when: strew_is_strict and strew_enrols and not strew_is_locked and strew_is_last_batch

@@ -1,5 +1,5 @@
 - name: Install strew for the node
-  ansible.builtin.include_tasks: "{{ strew_installer }}.yml"
+  ansible.builtin.include_tasks: install.yml
   when: strew_serve_group not in group_names
 
 - name: Give the node a certificate
@@ -40,8 +40,6 @@
 
 - name: Look at what the node has
   ansible.builtin.shell: |
-    test ! -e {{ strew_node_data }}/{{ strew_certificate_file }} || echo certificate
-    test ! -s /etc/strew/fleet.key || echo key
     test ! -e {{ strew_token_file }} || echo token
     grep -s '^zone = ' /etc/strew/node.toml || true
     set -- {{ strew_node_data }}; {{ strew_print_fleet }}
@@ -50,7 +48,8 @@
   check_mode: false
 
 - name: Let the node in
-  ansible.builtin.include_tasks: "{{ 'join_token' if strew_by_token else 'fleet_key' }}.yml"
+  ansible.builtin.include_tasks: join_token.yml
+  when: not strew_is_hand_made
 
 - name: Run the node
   ansible.builtin.include_tasks: process.yml
@@ -61,5 +60,5 @@
          | combine(strew_derived_for_node, strew_node_settings, strew_trusted) }}
     # The unit hides the folder of a tracker only if that exists when the node starts.
     strew_must_restart: >-
-      {{ strew_secret_file is changed
+      {{ strew_needs_token | default(false)
          or (strew_serve_group in group_names and inventory_hostname not in strew_in_fleet) }}

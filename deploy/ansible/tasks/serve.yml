@@ -1,8 +1,5 @@
 - name: Install strew for serve
-  ansible.builtin.include_tasks: "{{ strew_installer }}.yml"
-
-- name: Look at the fleet
-  ansible.builtin.import_tasks: way.yml
+  ansible.builtin.import_tasks: install.yml
 
 - name: Make certificates by hand
   when: strew_is_hand_made

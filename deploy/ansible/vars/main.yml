@@ -3,24 +3,22 @@
 # The tracker at which tokens are made. A new machine at the head of the group must not found a
 # second fleet, so this is the first one that has a fleet already.
 strew_serve_host: "{{ (strew_in_fleet + groups[strew_serve_group]) | first }}"
-strew_in_fleet: "{{ strew_tracker_keys.results | selectattr('stat.exists') | map(attribute='item') | list }}"
+strew_in_fleet: >-
+  {{ strew_trackers_have.results | selectattr('stdout', 'search', 'started') | map(attribute='item') | list }}
 strew_has_several_trackers: "{{ groups[strew_serve_group] | length > 1 }}"
 strew_serve_data: /var/lib/strew-serve/data
 strew_node_data: /var/lib/strew-node/data
-strew_state_file: fleet.state
+strew_authority_file: tls/ca.pem
 strew_certificate_file: tls/own.pem
 strew_token_file: /etc/strew/join.token
 strew_tracker_token_file: /var/lib/strew-serve/join.token # where no hook of a node can read it
 strew_tls: /etc/strew/tls
-strew_is_strict: "{{ strew_profile == 'strict' }}"
+strew_version_min: "0.4"
+# A fleet that has a CA from an earlier run keeps it.
 strew_is_hand_made: >-
-  {{ strew_is_strict and ('hand-made' in strew_way.stdout_lines or 'tls-cert' in strew_serve_settings) }}
-strew_enrols: "{{ 'hand-made' not in strew_way.stdout_lines and not strew_is_hand_made }}"
-# A node that has the fleet key from an earlier run goes on with it, until the fleet is to be locked.
-strew_by_token: "{{ strew_enrols and (strew_is_strict or 'key' not in strew_node_has.stdout_lines) }}"
-strew_is_locked: "{{ 'locked' in strew_way.stdout_lines }}"
+  {{ 'tls-cert' in strew_serve_settings
+     or strew_trackers_have.results | selectattr('stdout', 'search', 'hand-made') | list | length > 0 }}
 strew_needs_tracker_token: "{{ inventory_hostname not in strew_in_fleet + [strew_serve_host] }}"
-strew_is_last_batch: "{{ ansible_play_hosts | last in ansible_play_batch }}"
 strew_is_ipv6: "{{ ':' in strew_address }}"
 strew_is_host_name: "{{ not strew_is_ipv6 and strew_address is not match('[0-9.]+$') }}"
 
@@ -38,17 +36,17 @@ strew_other_trackers: >-
 
 strew_as_owner: --at {{ strew_trackers[strew_serve_host] }} --data {{ strew_serve_data }}
 
-# Prints a line that tells the fleet in the data folder $1 from others, and does not reveal its key.
+# Prints a line that tells the fleet of the data folder $1 from others: a digest of the end of its first
+# authority's certificate. Once that authority is replaced, it is the last in each machine's chain.
 strew_print_fleet: >-
-  test ! -s "$1/fleet.key" || echo "fleet $(tr -d '[:space:]' < "$1/fleet.key" | sha256sum | cut -c-16)"
+  test ! -s "$1/{{ strew_certificate_file }}" || echo "fleet $(sed '1,/END CERTIFICATE/d' "$1/{{ strew_certificate_file }}"
+  | cat "$1/{{ strew_authority_file }}" - | tail -n 3 | sha256sum | cut -c-16)"
 
 # An empty value leaves a setting out of the file.
 strew_derived_for_both:
   listen: "{{ '[::]' if strew_is_ipv6 else '0.0.0.0' }}:{{ strew_ports[strew_process] }}"
   allow-host: "{{ [strew_address] if strew_is_host_name else [] }}"
   zone: "{{ strew_zone }}"
-  # lab is the value of the profile shared-key. A locked fleet needs no setting.
-  profile: "{{ 'strict' if strew_is_hand_made else 'lab' }}"
   tls-ca: "{{ strew_tls ~ '/ca.pem' if strew_is_hand_made else '' }}"
   tls-cert: "{{ strew_tls ~ '/' ~ strew_process ~ '.pem' if strew_is_hand_made else '' }}"
   tls-key: "{{ strew_tls ~ '/' ~ strew_process ~ '.key' if strew_is_hand_made else '' }}"
@@ -62,7 +60,7 @@ strew_derived_for_serve:
 strew_derived_for_node:
   join: "{{ groups[strew_serve_group] | map('extract', strew_trackers) | list }}"
   join-token: >-
-    {{ strew_token_file if strew_enrols and (strew_needs_token | default(false) or 'token' in strew_node_has.stdout_lines)
+    {{ strew_token_file if not strew_is_hand_made and (strew_needs_token or 'token' in strew_node_has.stdout_lines)
        else '' }}
   label: "{{ strew_labels.items() | map('join', '=') | list }}"
 strew_trusted:
@@ -90,21 +88,21 @@ strew_reloadable:
 strew_results:
   - strew_ca
   - strew_file_before
-  - strew_fleet_key
+  - strew_fleet
+  - strew_installed
   - strew_issued
   - strew_issued_files
   - strew_issuing
-  - strew_locking
   - strew_needs_token
   - strew_node_has
-  - strew_profile_here
-  - strew_secret_file
   - strew_serve_keys
   - strew_token
-  - strew_tracker_keys
   - strew_tracker_token
+  - strew_trackers_have
   - strew_verified
-  - strew_way
+
+# Variables that are accepted, and have no effect.
+strew_ignored: [strew_profile]
 
 # A settings file with one of these is not shown by --diff.
 strew_secrets: [fleet-key, join-token, state, token]
