@@ -16,12 +16,12 @@ serviceAccount:
   annotations: {} # for example eks.amazonaws.com/role-arn, to read from S3
 
 fleetKey:
-  # One of the two, or none: then a job makes a key in the cluster, unless the release has one already.
+  # An optional root secret, which only the trackers get: its holder can let machines in, and publish.
+  # Give one of the two when you install. Once you take it out, the key stops counting for good.
   value: "" # 64 hex digits
-  existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the trackers, then the nodes
+  existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the trackers
 
-# true: a machine can neither publish nor pass as another, and the fleet key alone lets nobody in.
-# This cannot be undone: with false again, the fleet stays locked, and new machines still join.
+# true: the key in fleetKey stops counting, as if it were taken out. Without a key this has no effect.
 locked: false
 
 # IPv4 or IPv6. Empty: the first family of the cluster.
@@ -75,8 +75,7 @@ node:
   # The chart sets {keep-free: 15%}: a download leaves that free, and versions without pods are deleted
   # below 20 %. The kubelet deletes unused images and evicts pods below 15 %.
   # A version that only just fits leaves the disk at that threshold; a higher keep-free avoids this.
-  # With `trust`, new machines join with the fleet key until the fleet is locked, so that they trust
-  # only these keys. Otherwise they trust the keys that the tracker trusts.
+  # Nodes trust the keys that the tracker trusts when they join, and those in `trust`.
   settings: {}
   # On each machine. Pods mount <path>/files to read what was published. A disk of its own is best.
   # A new version replaces these files under running pods, unless the nodes have {layout: releases}.
@@ -136,7 +135,7 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {}
-    # A Secret with the fleet's read token under the key `token`.
+    # A Secret with the key `token`: that of `strew token new --role read --scope '*'`.
     tokenSecret: strew-read
   alerts:
     enabled: false

@@ -15,8 +15,8 @@ Pod Security `restricted` admits the container. Example: deploy/helm/example.
   keepFree         what must stay free on the volume's disk, if not 20%
   resources        those of the container
   securityContext  fields that replace those of the container
-  keySecret        instead of tokenSecret: a Secret with the fleet key, with which the pod could
-                   also replace and remove all names
+  keySecret        instead of tokenSecret: a Secret with the key of the chart's value fleetKey, with
+                   which the pod could also replace and remove all names
 */ -}}
 {{- define "strew.fetch" -}}
 {{- if eq (empty .tokenSecret) (empty .keySecret) }}

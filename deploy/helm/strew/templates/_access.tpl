@@ -2,18 +2,14 @@
 {{ include "strew.name" . }}-join
 {{- end }}
 
-{{- /*
-The trackers may write the join token, so in a locked fleet they share no account with the nodes.
-Elsewhere they keep the account to which users have given roles: each node has the fleet key there.
-*/ -}}
+{{- /* The trackers may write the join token, so they share no account with the nodes. */ -}}
 {{- define "strew.serveAccount" -}}
-{{ include "strew.name" . }}{{ if .Values.locked }}-serve{{ end }}
+{{ include "strew.name" . }}-serve
 {{- end }}
 
 {{- /*
-Locks the fleet if `locked` is set, and then keeps a valid join token in the Secret without which no node starts.
-It runs whatever `locked` says, because a lock outlasts that value. Only a running tracker can make the
-token, because it pins the tracker's authority.
+Keeps a valid join token in the Secret without which no node starts. Only a running tracker can make the
+token, because it pins the tracker's authority. Before that, it ends a fleet key that the values no longer have.
 */ -}}
 {{- define "strew.accessContainer" -}}
 - name: access
@@ -27,7 +23,7 @@ token, because it pins the tracker's authority.
 
       DAY_S, LIFE_DAYS, REVOKE_DAYS, READY_DAYS, USES = 86400, 30, 9, 7, 100000
       SECRET = "namespaces/{{ .Release.Namespace }}/secrets/{{ include "strew.joinSecret" . }}"
-      COMMAND = {{ if .Values.locked }}["lock", "--force"]{{ else }}["access"]{{ end }}
+      HAS_KEY = {{ empty (include "strew.keySecret" .) | ternary "False" "True" }}
       READY = pathlib.Path("/dev/shm/access")
 
       def strew(*words):
@@ -43,16 +39,14 @@ token, because it pins the tracker's authority.
           return pem.partition("-----END")[0]
 
       class Access:
-          state = ""
+          must_lock = not HAS_KEY
           ends_s = 0  # when the token in the Secret ends
           made = "", ""  # the newest token and its authority: a failed write must not cost another token
 
           def keep(self):
-              if not self.state:
-                  self.state = strew(*COMMAND)["state"]
-                  print(f"the fleet is {self.state}")
-                  if self.state == "locked" and "lock" not in COMMAND:
-                      print("warning: a lock cannot be undone, so set locked=true in the chart's values")
+              if self.must_lock:
+                  strew("lock", "--force")
+                  self.must_lock = False
               with urllib.request.urlopen(f"http://{os.environ['STREW_AT']}/api/v1/authority", timeout=30) as answer:
                   authority = answer.read().decode()
               data = kubernetes("GET", SECRET).get("data") or {}
@@ -103,7 +97,6 @@ token, because it pins the tracker's authority.
   env:
     - {name: STREW_DATA, value: /data/strew}
     - {name: STREW_AT, value: "127.0.0.1:{{ .Values.serve.port }}"}
-    - {name: STREW_FLEET_KEY, value: /etc/strew/fleet.key}
   readinessProbe:
     exec:
       command: [test, -e, /dev/shm/access]
@@ -112,6 +105,5 @@ token, because it pins the tracker's authority.
     {{- include "strew.confined" . | nindent 4 }}
   {{- include "strew.resources" (list nil "10m" "64Mi") | nindent 2 }}
   volumeMounts:
-    - {name: settings, mountPath: /etc/strew, readOnly: true}
     - {name: data, mountPath: /data}
 {{- end }}

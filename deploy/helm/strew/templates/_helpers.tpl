@@ -26,20 +26,11 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{- /* The metadata of what exists only before an installation or an upgrade: (list ROOT NAME WEIGHT). */ -}}
-{{- define "strew.hook" -}}
-metadata:
-  name: {{ index . 1 }}
-  labels:
-    {{- include "strew.labels" (first .) | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-weight: {{ last . | quote }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-{{- end }}
-
+{{- /* The Secret with the operator's fleet key; empty if no key is to count. */ -}}
 {{- define "strew.keySecret" -}}
-{{ .Values.fleetKey.existingSecret | default (include "strew.name" .) }}
+{{- with .Values.fleetKey }}
+{{- if and (or .existingSecret .value) (not $.Values.locked) }}{{ .existingSecret | default (include "strew.name" $) }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{- define "strew.loginSecret" -}}
@@ -80,10 +71,9 @@ resources:
 {{- $labels := include "strew.selector" .root | fromYaml }}
 {{- $_ := set $labels "app.kubernetes.io/component" .role }}
 {{- $own := dict "kubectl.kubernetes.io/default-container" "strew" }}
-{{- if ne .role "key" }}
-{{- $read := list (include (printf "strew.%sSettings" .role) .root) .root.Values.fleetKey.value (.root.Values.caBundle | default "") }}
-{{- $_ := set $own "checksum/settings" (toJson $read | sha256sum) }}
-{{- end -}}
+{{- $key := eq .role "serve" | ternary ((.root.Values.fleetKey).value | default "") "" }}
+{{- $read := list (include (printf "strew.%sSettings" .role) .root) $key (.root.Values.caBundle | default "") }}
+{{- $_ := set $own "checksum/settings" (toJson $read | sha256sum) -}}
 labels:
   {{- merge $labels (.values.podLabels | default dict) (.root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
 annotations:
@@ -220,7 +210,7 @@ tolerations:
 {{- end }}
 {{- end }}
 
-{{- /* The container of `role`. What strew prints has the fleet key in it, and must not get into the logs. */ -}}
+{{- /* The container of `role`. What strew prints has an address that signs a browser in, and must not get into the logs. */ -}}
 {{- define "strew.process" -}}
 {{ include "strew.imageFields" .root }}
 command:
@@ -229,11 +219,6 @@ command:
   - |
     if test -s /dev/shm/zone; then STREW_ZONE=$(cat /dev/shm/zone); export STREW_ZONE; fi
     case $POD_ADDRESS in *:*) STREW_LISTEN="[::]:{{ .values.port }}" ;; esac
-    {{- /* A token also makes a node trust the tracker's key, which the setting `trust` may leave out on purpose. */}}
-    {{- if and (eq .role "node") (not (.values.settings).trust) }}
-    # A new machine joins by its token. A member takes the fleet key from the Secret, where it can be replaced.
-    test -e "$STREW_DATA/addresses" || unset STREW_FLEET_KEY
-    {{- end }}
     {{- if .root.Values.caBundle }}
     cat /etc/ssl/certs/ca-certificates.crt /etc/strew/ca.pem > "$SSL_CERT_FILE" || exit
     {{- end }}
@@ -246,10 +231,13 @@ command:
     {{- end }}
     exec strew "$@" > /dev/null
   - strew
-args: [{{ .role }}]
+args:
+  - {{ .role }}
+  {{- if and (eq .role "serve") (include "strew.keySecret" .root) }}
+  - --fleet-key=/etc/strew/fleet.key
+  {{- end }}
 env:
   - {name: STREW_CONFIG, value: /etc/strew/config.toml}
-  - {name: STREW_FLEET_KEY, value: /etc/strew/fleet.key}
   - {name: STREW_LISTEN, value: "{{ eq (.root.Values.ipFamily | default "") "IPv6" | ternary "[::]" "0.0.0.0" }}:{{ .values.port }}"}
   - {name: POD_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}} # where the kubelet probes it
   - {name: STREW_DATA, value: {{ .data }}}
@@ -296,15 +284,16 @@ securityContext:
     sources:
       - configMap:
           name: {{ include "strew.name" .root }}
-      - secret:
-          name: {{ include "strew.keySecret" .root }}
-          items:
-            - {key: fleet.key, path: fleet.key}
       {{- if eq .role "node" }}
       - secret:
           name: {{ include "strew.joinSecret" .root }}
           items:
             - {key: token, path: join.token}
+      {{- else if include "strew.keySecret" .root }}
+      - secret:
+          name: {{ include "strew.keySecret" .root }}
+          items:
+            - {key: fleet.key, path: fleet.key}
       {{- end }}
       {{- with include "strew.loginSecret" .root }}
       - secret:

@@ -7,7 +7,6 @@ metadata:
   labels:
     {{- include "strew.labels" . | nindent 4 }}
 type: Opaque
-{{- if .Values.locked }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -19,7 +18,6 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

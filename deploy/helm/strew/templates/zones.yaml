@@ -37,7 +37,5 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
-  {{- if .Values.locked }}
   - {kind: ServiceAccount, name: {{ include "strew.serveAccount" . }}, namespace: {{ .Release.Namespace }}}
-  {{- end }}
 {{- end }}
