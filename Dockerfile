@@ -27,7 +27,7 @@ USER 7300:7300
 VOLUME ["/data", "/files"]
 EXPOSE 7300/tcp 7300/udp 7301/tcp 7301/udp
 STOPSIGNAL SIGTERM
-# Any answer shows that the process lives. In profile strict it is 403.
+# Any answer shows that the process lives.
 HEALTHCHECK --start-period=30s CMD ["bash", "-c", "for port in 7300 7301; do { exec 3<>/dev/tcp/127.0.0.1/$port; } 2>&- && printf 'GET /healthz HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && read -rt 5 <&3 && exit; done; exit 1"]
 ENTRYPOINT ["strew"]
 CMD ["--help"]

@@ -1,6 +1,6 @@
 """A cell of a notebook: downloads with a progress bar, on a machine that runs no node.
 
-The address and the key are in STREW_AT and STREW_FLEET_KEY, or given as `at=` and `fleet_key=`.
+The address and a token are in STREW_AT and STREW_TOKEN, or given as `at=` and `token=`.
 """
 
 from tqdm.auto import tqdm

@@ -31,7 +31,7 @@ FILES = {
     "STREW_CONFIG names another file.",
     "/etc/strew/serve.toml, /etc/strew/node.toml": "Settings of the systemd units strew-serve and "
     "strew-node, and of commands that root runs beside them.",
-    "/etc/strew/fleet.key": "The fleet key of strew-node.",
+    "/etc/strew/fleet.key": "A fleet key for strew-node, in place of a join token.",
     "/etc/strew/registries.json": "Logins of the systemd units for container registries.",
     "/var/lib/strew-serve, /var/lib/strew-node": "Data of the systemd units.",
 }
