@@ -76,7 +76,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("access", "list the machines, tokens and keys that can get in"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
-        Command("lock", "lock a running fleet, so that each machine must prove who it is"),
+        Command("lock", "stop accepting the fleet key, so that only machines and tokens get in"),
         Command("forget", "stop counting a retired machine as away"),
         Command("evict", "remove a machine from the fleet for good"),
         Command("config", "show settings and where their values come from"),

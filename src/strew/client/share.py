@@ -21,9 +21,7 @@ from strew.agent.process import Process
 from strew.agent.roles.sharer import open_sharer
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
-from strew.client.connection import connected
 from strew.client.deadlines import Deadline
-from strew.client.fleet.patience import for_restart
 from strew.client.machine.data_folders import from_this_machine
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener
@@ -41,16 +39,22 @@ from strew.client.push.request import Push, is_path
 from strew.client.push.tracker_steps import Deliver, Delivered, Pushing
 from strew.client.share_request import Share
 from strew.client.source_addresses import check_scheme, is_address
-from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
+from strew.client.tickets.fleet import (
+    NAME,
+    TicketFleet,
+    all_interfaces,
+    fleet_settings,
+    hosts_of,
+    ticket_keyring,
+)
 from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
+from strew.content.reference import BUCKET_SCHEMES, Address
 from strew.errors import IntegrityError, UsageError
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.confinement import Confinement
-from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.ingest.in_use import SourceInUse
@@ -114,11 +118,8 @@ async def shared(
     with temporary_folder(own.data, need_bytes, own.keep_free) as folder:
         listen = await _resolved(request.listen)
         hosts = hosts_of(listen)
-        certified = tuple(dict.fromkeys((*hosts, LOCALHOST)))  # where tunnels begin
-        settings = await in_thread(
-            fleet_settings, own, key, folder, listen, certified, encrypts=request.encrypts
-        )
-        fleet = TicketFleet(key, settings, Confinement(str(NAME)))
+        settings = fleet_settings(own, key, folder, listen, encrypts=request.encrypts)
+        fleet = TicketFleet(ticket_keyring(key, is_sharer=True), settings, Confinement(str(NAME)))
         if is_address(source):
             serving = _serving_address(source, request.push, fleet, folder, out, within_s)
         else:
@@ -144,15 +145,14 @@ async def _serving_files(
     async with ingested(path, folder / "store", out, kept, read) as local:
         manifest = local.manifest
         local.store.pin(manifest.id)  # this process is the origin
-        vault = await in_thread(Vault, folder)
         async with open_sharer(
-            fleet.settings, local.store, fleet.key, fleet.confinement, vault
+            fleet.settings, local.store, fleet.keyring, fleet.confinement
         ) as process:
             process.artifacts.hold(manifest.id)  # it has no name yet
             async with last_push(own, subject_of_share(manifest), local, push, kept, out) as last:
                 last.attach(process.packs)
                 deliver = partial(_already_stored, manifest)
-                yield process, await _publish(deliver, process, vault, out), last
+                yield process, await _publish(deliver, process, out), last
 
 
 async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNotice) -> Delivered:
@@ -177,18 +177,17 @@ async def _serving_address(
         store = DiskStore(folder / "store", keep_free=fleet.settings.keep_free)
         stack.push_async_callback(in_thread, store.close)
         fleet = replace(fleet, settings=await _allowing(address, fleet.settings))
-        vault = await in_thread(Vault, folder)
         mirrors = Mirrors(fleet.settings)
         async with (
             open_sharer(
-                fleet.settings, store, fleet.key, fleet.confinement, vault, mirrors.handlers()
+                fleet.settings, store, fleet.keyring, fleet.confinement, mirrors.handlers()
             ) as process,
             mirrors.running(process),
         ):
             deliver = partial(
                 deliver_address, address, push, None, Deadline(within_s=within_s), out
             )
-            artifact = await _publish(deliver, process, vault, out)
+            artifact = await _publish(deliver, process, out)
             if push.size_bytes is None and not has_content(
                 await in_thread(store.manifest, artifact)
             ):
@@ -224,15 +223,12 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         return Path(got.outcome.path)
 
 
-async def _publish(deliver: Deliver, process: Process, vault: Vault, out: Listener) -> ArtifactId:
+async def _publish(deliver: Deliver, process: Process, out: Listener) -> ArtifactId:
     """Push to the node of this process. No machine has the ticket yet, so the push has no steps
     that activate a version or warn of machines."""
-    _, token = await in_thread(vault.make, "publish")
-    settings = structs.replace(process.settings, at=(own_address(process),), token=token)
-    priority = PriorityRequest(background=False, pack=settings.pack)
-    has_tls = settings.tls_cert is not None
-    async with connected(settings, waits=for_restart(out), has_tls=has_tls) as node:
-        pushed = await Pushing(PushDestination(node, NAME, None, out), deliver, priority).run()
+    node = process.clients.at(own_address(process))
+    priority = PriorityRequest(background=False, pack=process.settings.pack)
+    pushed = await Pushing(PushDestination(node, NAME, None, out), deliver, priority).run()
     return pushed.delivered.artifact
 
 

@@ -7,11 +7,10 @@ from types import MappingProxyType
 from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.install.installer import NoInstaller
 from strew.agent.origin import OriginProcess, OriginStorage
-from strew.agent.roles.ticket import ticket_core, ticket_guard, ticket_membership, ticket_network
-from strew.api.server.gate import Handler
-from strew.fleet_key import FleetKey
+from strew.agent.roles.ticket import ticket_core, ticket_membership, ticket_network
+from strew.api.server.gate import Guard, Handler
 from strew.security.access.confinement import Confinement
-from strew.security.vault import Vault
+from strew.security.certificates.keyring import Keyring
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
@@ -20,17 +19,16 @@ from strew.store.disk import DiskStore
 async def open_sharer(
     settings: Settings,
     store: DiskStore,
-    key: FleetKey,
+    keyring: Keyring,
     confinement: Confinement,
-    vault: Vault | None = None,
     pages: Mapping[str, Handler] = MappingProxyType({}),
 ) -> AsyncIterator[OriginProcess]:
-    """Run the origin of a ticket's artifact. It saves nothing, and a push to it needs a token of
-    `vault`. `pages` are the handlers of mirrors."""
-    core = ticket_core(settings, store, key)
+    """Run the origin of a ticket's artifact. It saves nothing, and takes a push only until it is
+    confined. `pages` are the handlers of mirrors."""
+    core = ticket_core(settings, store, keyring)
     storage = OriginStorage(core, Versions(None, None, None), NoInstaller(core.driver))
     network = ticket_network(core, storage, confinement)
-    process = OriginProcess(core, storage, network, ticket_guard(settings, confinement, vault))
+    process = OriginProcess(core, storage, network, Guard(confinement=confinement))
     async with process.listening(process.application(pages)):
         await process.join(ticket_membership(confinement, process.admits))
         yield process

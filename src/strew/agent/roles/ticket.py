@@ -1,37 +1,25 @@
 """The parts that the sharer and the receivers of a ticket have in common."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-from msgspec import structs
-
 from strew import clocks
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership
-from strew.agent.trust.profile import asks_for_signatures, hand_made_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import trusting_of
-from strew.api.server.gate import Guard
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew.protocol.publication import Admits
 from strew.security.access.confinement import Confinement
+from strew.security.certificates.keyring import Keyring
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
-if TYPE_CHECKING:
-    from strew.agent.trust.hand_made import HandMade
-    from strew.security.vault import Vault
 
-
-def ticket_core(
-    settings: Settings, store: DiskStore, key: FleetKey, hand_made: HandMade | None = None
-) -> Core:
-    """Build the core of a ticket's node. It has a hand-made certificate, or else no TLS."""
-    trusting = trusting_of(structs.replace(settings, profile="lab"), key)
-    protection = Protection(None, trusting, hand_made or hand_made_for(settings))
-    return Core(settings, store, key, protection)
+def ticket_core(settings: Settings, store: DiskStore, keyring: Keyring) -> Core:
+    """Build the core of a ticket's node. The fleet key of the settings is that of the ticket."""
+    assert settings.fleet_key is not None
+    assert keyring.holder is not None
+    protection = Protection(keyring, trusting_of(settings), key=FleetKey.parse(settings.fleet_key))
+    return Core(settings, store, protection, keyring.holder.peer_id())
 
 
 def ticket_network(
@@ -39,12 +27,6 @@ def ticket_network(
 ) -> Network:
     """Build the network of a ticket's node. It prefers IPv4, because most machines have that."""
     return Network(core, storage, core.gossiping(seeds, prefers_ipv4=True), confinement=confinement)
-
-
-def ticket_guard(settings: Settings, confinement: Confinement, vault: Vault | None = None) -> Guard:
-    """Build the access rules of a ticket's node. Publishing there needs a token of `vault`."""
-    signed_only = asks_for_signatures(settings)
-    return Guard(vault=vault, strict=True, signed_only=signed_only, confinement=confinement)
 
 
 def ticket_membership(confinement: Confinement, trusts: Admits) -> Membership:

@@ -50,7 +50,7 @@ from strew.store.system.textfile import expanded
 app = command_app(
     "key",
     "Create signing keys, and choose which publishers to trust. Create a CA and certificates for "
-    "profile strict.\n\n"
+    "a fleet with hand-made certificates.\n\n"
     "'trust' and 'revoke' write into the data folder of this machine's node or 'strew serve'; "
     "the running process applies the change within 2 s.",
 )
@@ -116,8 +116,8 @@ def _show_folder(settings: Settings, out: Output) -> dict[str, Any]:
     out.lines(table([("KEY", "ID", "FOR"), *_rows(policy, own)]))
     if not policy.anchors and own is None:
         out.note(
-            "no trusted keys here; unless its flags name some, this process accepts versions from "
-            "any member"
+            "no trusted keys here; unless its flags name some, this process accepts only versions "
+            "that are signed with a fleet key"
         )
     return {
         "data": str(folder),
@@ -245,7 +245,7 @@ def issue(
         f"key in {key}"
     )
     out.note(
-        f"use: --profile strict --tls-ca {_named_folder(ca) / CERTIFICATE_FILE} "
+        f"use: --tls-ca {_named_folder(ca) / CERTIFICATE_FILE} "
         f"--tls-cert {certificate} --tls-key {key}"
     )
     out.result(

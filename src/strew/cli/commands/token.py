@@ -1,12 +1,10 @@
 """`strew token`: creates, lists and revokes access tokens."""
 
-import asyncio
 from typing import Annotated
 
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import (
-    ClientFlags,
     ConfigFlags,
     DataFlags,
     Text,
@@ -25,16 +23,9 @@ from strew.cli.views.join_commands import (
     reachable,
     tracker_command,
 )
-from strew.client.connection import at_one, connected, connected_by_token
+from strew.client.connection import at_one, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
-from strew.client.machine.key_lookup import fleet_key
-from strew.errors import (
-    ConfigurationError,
-    DeniedError,
-    StrewError,
-    UsageError,
-    quoted,
-)
+from strew.errors import UsageError, quoted
 from strew.security.access.tokens import (
     TokenRole,
     check_name,
@@ -43,20 +34,15 @@ from strew.security.access.tokens import (
     is_token,
     parse_scope,
 )
-from strew.security.certificates.refusals import NEEDS_TOKEN
 from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import format_duration, parse_duration
-from strew.settings.settings import Settings
 
 app = command_app(
     "token",
     "Create, list and revoke access tokens.\n\n"
-    "A token is valid at the process that issued it (--at). On the machine of that process, the "
-    "admin token is found automatically; elsewhere, give one with --token.",
+    "Tokens are made by a tracker, or by the first node of a fleet without one (--at). On its "
+    "machine, the admin token is found automatically; elsewhere, give one with --token.",
 )
-
-ASK_WITHIN_S = 3.0
-"""How long `strew token read` waits to hear whether the fleet is locked."""
 
 
 @app.command()
@@ -78,7 +64,7 @@ async def new(
     scope: Annotated[
         str,
         flag(
-            "--scope", "Names that it can publish, or read, such as 'app:*,lib:*'. [default: all]"
+            "--scope", "Names that it can publish and read, such as 'app:*,lib:*'. [default: all]"
         ),
     ] = "",
     life: Annotated[
@@ -127,7 +113,6 @@ async def new(
         out.note(f"  on the machine that joins:\n    {command}")
     elif role == "publish":
         out.note(f"  to publish:\n    STREW_TOKEN={created.token} {push_command(reached)}")
-        out.note("  until the fleet is locked, it gives its holder the fleet key, with all rights")
     if role in ("join", "publish"):
         if found.settings.tls_cert is not None:
             out.note(HAND_MADE)
@@ -136,46 +121,13 @@ async def new(
     out.result(**token_facts(created), token=created.token)
 
 
-@app.command()
-async def read(
-    *,
-    client: ClientFlags = ClientFlags(),
-    data: DataFlags = DataFlags(),
-    file: ConfigFlags = ConfigFlags(),
-    out: Output = Output(),
-) -> None:
-    """Print the fleet's own token to read state and metrics, for Prometheus. It is valid at all
-    processes, until the fleet is locked or its key is replaced."""
-    settings = configuration("client", file, client, data).settings
-    remedy = "make a token with 'strew token new --role read'"
-    try:
-        token = fleet_key(settings, *settings.at).viewer_token()
-    except ConfigurationError as error:
-        raise ConfigurationError(
-            error.message, hint=remedy if settings.token else error.hint
-        ) from None
-    if settings.tls_cert is None and await _is_locked(settings, out):
-        raise ConfigurationError("the fleet is locked, so it refuses its own token", hint=remedy)
-    out.line(token)
-    out.note("it cannot be revoked: for people, use 'strew token new --role read'")
-    out.result(token=token)
-
-
-async def _is_locked(settings: Settings, out: Output) -> bool:
-    """Whether the fleet is known to be locked. Says so if no process tells that."""
-    if settings.profile == "strict":
-        return True
-    try:
-        async with asyncio.timeout(ASK_WITHIN_S), connected(settings) as client:
-            return (await client.state()).state == "locked"
-    except TimeoutError:
-        reason = "no process has answered"
-    except StrewError as error:
-        if isinstance(error, DeniedError) and error.hint == NEEDS_TOKEN:
-            return True
-        reason = error.message
-    out.note(f"not checked whether the fleet is locked, and so refuses this token: {reason}")
-    return False
+@app.command(show=False)
+def read(*_: Annotated[str, Parameter(allow_leading_hyphen=True)]) -> None:
+    """Fail with the command that makes a read token."""
+    raise UsageError(
+        "there is no 'strew token read'",
+        hint="make a token with 'strew token new --role read --name NAME'",
+    )
 
 
 @app.command()

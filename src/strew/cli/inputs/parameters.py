@@ -63,7 +63,7 @@ class CommandApp:
         self.function, self.signature = function, inspect.signature(function, eval_str=True)
         return function
 
-    def command(self, **options: str | None) -> Callable[[_Function], _Function]:
+    def command(self, **options: str | bool | None) -> Callable[[_Function], _Function]:
         """Return a decorator that registers a subcommand, with options of `cyclopts.App`."""
 
         def register(function: _Function) -> _Function:

@@ -30,7 +30,7 @@ _LISTEN = Parameter(  # not by `setting`: that one is the port of this machine's
 )
 _PLAIN = Parameter(  # not by `flag`: no variable may turn encryption off unnoticed
     name="--no-tls",
-    help="Do not encrypt the files on the network. That is faster on links beyond a few Gbit/s.",
+    help="Do not encrypt the contents of the files. That is faster on links beyond a few Gbit/s.",
     negative="",
     show_default=False,
 )

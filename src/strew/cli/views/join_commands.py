@@ -14,9 +14,7 @@ from strew.security.access.tokens import TokenRole
 from strew.settings.config import default_data_folder
 from strew.settings.settings import NODE_PORT, Settings
 
-HAND_MADE = (
-    "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key"
-)
+HAND_MADE = "  with these flags: --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key"
 """The hint for hand-made certificates, with which each machine and user has its own files."""
 
 _FOLLOWING = "--follow '*' --into DIR"

@@ -51,7 +51,7 @@ class TicketMethod(SwarmMethod, frozen=True, kw_only=True):
         """Build the method of a machine that has joined. `own` are the user's settings."""
         settings = structs.replace(fleet.settings, data=own.data)
         return cls(
-            access=Access(settings, fleet.key, has_tls=settings.tls_cert is not None),
+            access=Access(settings, keyring=fleet.keyring),
             found=Found(manifest.id, manifest.name, None),
             manifest=manifest,
             fleet=fleet,

@@ -1,15 +1,16 @@
 """The fleet of a ticket: settings, certificates and the node of one machine.
 
-It is a fleet without a tracker, in profile strict unless the ticket says otherwise. The key of its
-certificate authority follows from the fleet key, so each machine issues its own certificate, and
-nothing but the ticket has to be passed on. All state of the node is in a temporary folder.
+It is a fleet without a tracker, whose authority follows from the ticket's key. So each machine
+issues its own certificate, and nothing but the ticket has to be passed on. All state of the node is
+in memory or in a temporary folder.
 
-The key makes nobody a full member: each node is confined to the artifact of the ticket
+No certificate makes its holder a full member: each node is confined to the artifact of the ticket
 (strew.security.access.confinement).
 """
 
 import asyncio
 import os
+import secrets
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
@@ -22,16 +23,14 @@ from msgspec import structs
 
 from strew.agent.process import Process
 from strew.agent.roles.receiver import open_receiver
-from strew.agent.trust.hand_made import HandMade
-from strew.agent.trust.profile import hand_made_for
-from strew.api.client.client import Clients, HandMadeTls
+from strew.api.client.client import Clients
 from strew.api.client.connection import CONNECT_WITHIN_S
+from strew.api.client.negotiating import Negotiator
 from strew.client.connection import listen_towards
 from strew.client.fleet.waiting import Retry, retrying
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.text import first_few
-from strew.client.tickets.certificates import write_certificates
 from strew.client.tickets.ticket import HOSTS_MAX, Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -44,6 +43,9 @@ from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.net.sockets.paths import connected, small_socket
 from strew.protocol_number import MismatchError
 from strew.security.access.confinement import Confinement
+from strew.security.certificates.authority import LOOPBACK_HOSTS, Authority
+from strew.security.certificates.identity import NODE_DIGITS, TRACKER_HOST, Certified
+from strew.security.certificates.keyring import Keyring
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import Tasks, in_thread
@@ -81,7 +83,7 @@ class Contact(NamedTuple):
 class TicketFleet:
     """What this machine needs to run a node in the fleet of a ticket."""
 
-    key: FleetKey
+    keyring: Keyring
     settings: Settings
     confinement: Confinement
     sharer: Address | None = None
@@ -90,15 +92,11 @@ class TicketFleet:
     seeds: tuple[Address, ...] = ()
     escort: Callable[[Process], AbstractAsyncContextManager[object]] = nullcontext
     """A context that is open while the node runs."""
-    hand_made: HandMade | None = None
-    """The certificate of the settings, if it is loaded already."""
 
     @asynccontextmanager
     async def node(self, store: DiskStore) -> AsyncIterator[Process]:
         """Run a member of the fleet that receives its artifact."""
-        opened = open_receiver(
-            self.settings, store, self.key, self.confinement, self.seeds, self.hand_made
-        )
+        opened = open_receiver(self.settings, store, self.keyring, self.confinement, self.seeds)
         async with opened as process, self.escort(process):
             yield process
 
@@ -125,19 +123,20 @@ def hosts_of(listen: Address) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*defaults, *others)))[:HOSTS_MAX]
 
 
+def ticket_keyring(key: FleetKey, *, is_sharer: bool = False) -> Keyring:
+    """The keyring of a new machine. The sharer's certificate is that of an issuer, so it is valid
+    at any address, and publishes until the node is confined."""
+    holder = Certified(secrets.token_hex(NODE_DIGITS // 2))
+    hosts = (TRACKER_HOST,) if is_sharer else LOOPBACK_HOSTS
+    return Keyring(Authority.of_key(key).in_memory(holder, hosts), holder=holder)
+
+
 def fleet_settings(
-    own: Settings,
-    key: FleetKey,
-    folder: Path,
-    listen: Address,
-    hosts: Sequence[str] = (),
-    *,
-    encrypts: bool,
+    own: Settings, key: FleetKey, folder: Path, listen: Address, *, encrypts: bool
 ) -> Settings:
-    """The settings of a node whose data folder is `folder`, with a certificate for `hosts`. Those
-    of the machine, such as its rates and its zone, are kept; those of another fleet are not. Raises
-    DiskError if the certificate cannot be written."""
-    settings = structs.replace(
+    """The settings of a node whose data folder is `folder`. Those of the machine, such as its rates
+    and its zone, are kept; those of another fleet are not."""
+    return structs.replace(
         own,
         data=folder,
         listen=listen,
@@ -147,24 +146,16 @@ def fleet_settings(
         token=None,
         trust=(),
         sign_with=None,
-        publish_token=True,
-        signed_requests=True,
+        plain_payload=not encrypts,
         dht_open=False,
         mirror=(),
         store_limit_bytes=None,
         keep=None,
         keep_for_s=None,
-        profile="lab",
         tls_ca=None,
         tls_cert=None,
         tls_key=None,
         tls_issuer=None,
-    )
-    if not encrypts:
-        return settings
-    ca, certificate, private = write_certificates(key, folder, hosts)
-    return structs.replace(
-        settings, profile="strict", tls_ca=ca, tls_cert=certificate, tls_key=private
     )
 
 
@@ -193,12 +184,9 @@ async def joined(
     UnavailableError if the sharer cannot be reached, and DiskError."""
     with temporary_folder(own.data) as folder:
         listen = all_interfaces(port)
-        settings = await in_thread(
-            fleet_settings, own, ticket.key, folder, listen, encrypts=ticket.encrypts
-        )
-        hand_made = hand_made_for(settings)
-        tls = HandMadeTls(hand_made.keyring) if hand_made is not None else None
-        clients = Clients(ticket.key, tls)
+        settings = fleet_settings(own, ticket.key, folder, listen, encrypts=ticket.encrypts)
+        keyring = ticket_keyring(ticket.key)
+        clients = Clients(Negotiator(keyring))
         clients.open()
         try:
             sharer, raw, is_tunnel = await reach(ticket, clients)
@@ -211,8 +199,7 @@ async def joined(
             listen = listen_towards(sharer)._replace(port=port)
         settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
         confinement, seeds = Confinement(str(NAME), manifest.id), () if is_tunnel else (sharer,)
-        fleet = TicketFleet(ticket.key, settings, confinement, sharer, seeds, hand_made=hand_made)
-        yield fleet, manifest
+        yield TicketFleet(keyring, settings, confinement, sharer, seeds), manifest
 
 
 async def reach_member(

@@ -5,7 +5,7 @@ It is `ticket+` and these bytes in base64url (RFC 4648, section 5):
 
     version     1 byte
     encrypts    1 byte
-    fleet key   32 bytes
+    key         32 bytes
     artifact    32 bytes
     port        2 bytes
     addresses   each a byte with its length, and an IPv4 or IPv6 address
@@ -53,6 +53,7 @@ class Ticket(msgspec.Struct, frozen=True):
     """IP addresses of the sharing machine, the most likely first."""
     port: int
     encrypts: bool
+    """Whether chunks are encrypted. Everything else always is."""
 
     @property
     def addresses(self) -> tuple[Address, ...]:
