@@ -1,19 +1,45 @@
 """Tables of tokens and enrolled machines, for `strew access`, `strew token` and `strew evict`."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
 from strew import clocks
 from strew.api.formats.values import EnrolledMachine, TokenReport
 from strew.cli.terminal.tables import table
+from strew.client.output.text import counted
 from strew.settings.quantity import format_duration
 
 
-def token_table(tokens: Iterable[TokenReport]) -> list[str]:
-    """The lines of a table of tokens."""
+def token_table(tokens: Sequence[TokenReport]) -> list[str]:
+    """The lines of a table of tokens, with what each can do."""
     titles = ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "EXPIRES", "USED FROM", "NAME")
     now_s = clocks.unix_s()
-    return table([titles, *(_token_row(token, now_s) for token in tokens)])
+    return table(
+        [titles, *(_token_row(token, now_s) for token in tokens)],
+        cuts=("NAME", "STATE", "ROLE"),
+        drops=("SCOPE", "MADE", "USED FROM", "MADE BY"),
+        notes=[f"can {rights_of(token)}" for token in tokens],
+        notes_title="RIGHTS",
+    )
+
+
+def rights_of(token: TokenReport) -> str:
+    """What a token can do now, as the words after "can"."""
+    scope = token.scope.replace(",", ", ")
+    if token.state != "live":
+        return "do nothing"
+    if token.role == "admin":
+        return "evict machines, and make and revoke tokens of any role"
+    if token.role == "join":
+        left = token.uses - token.joined
+        if token.tracker:
+            return f"let in {counted(left, 'tracker')}, with all secrets of the fleet"
+        return f"let in {counted(left, 'machine')}, which can download all names"
+    if token.role == "read":
+        return f"see and download {scope}" if scope else "see all names and machines, but no files"
+    if scope:
+        return f"publish, remove and download {scope}"
+    return "publish, remove and download all names, and use the tracker's logins"
 
 
 def token_facts(token: TokenReport) -> dict[str, str | float | None]:
@@ -24,6 +50,7 @@ def token_facts(token: TokenReport) -> dict[str, str | float | None]:
         "role": token.role,
         "state": token.state,
         "scope": token.scope,
+        "can": rights_of(token),
         "made_s": token.made_s,
         "made_by": token.made_by,
         "maker": token.maker,
@@ -53,7 +80,7 @@ def machine_table(machines: Iterable[EnrolledMachine]) -> list[str]:
     titles = ("NAME", "ID", "ADDRESS", "ZONE", "KIND", "SEEN", "EXPIRES", "LET IN BY", "MADE BY")
     now_s = clocks.unix_s()
     rows = [_machine_row(machine, now_s) for machine in machines]
-    return table([titles, *rows], cuts=("NAME",))
+    return table([titles, *rows], cuts=("NAME", "LET IN BY"), drops=("MADE BY", "ZONE", "EXPIRES"))
 
 
 def _machine_row(machine: EnrolledMachine, now_s: float) -> tuple[str, ...]:
