@@ -21,6 +21,9 @@ SERVE = "strew-serve-0"
 SERVICE = "strew-serve.strew.svc.cluster.local"
 TIMEOUT = f"--timeout={WITHIN_S:.0f}s"
 
+KEY = "ab" * 32
+WITH_KEY = {"fleetKey": {"value": KEY}}
+
 APPLICATIONS = "applications"
 """A namespace in which Pod Security `restricted` is enforced."""
 
@@ -131,14 +134,18 @@ class Release:
         """Run a command of strew in the pod of serve."""
         return self.kubectl("exec", "-i", SERVE, "--", "strew", *words, given=given)
 
-    def key(self) -> str:
-        secret = self.cluster.get("secret", "strew", "-n", "strew")
-        return base64.b64decode(secret["data"]["fleet.key"]).decode()
+    def secret(self, name: str, key: str) -> str:
+        return base64.b64decode(
+            self.cluster.get("secret", name, "-n", "strew")["data"][key]
+        ).decode()
+
+    def token(self, role: str, *flags: str) -> str:
+        return self.strew("token", "new", f"--role={role}", *flags).strip()
 
     def api(self, path: str, host: str = "strew-serve.strew.svc") -> Any:
         """What serve answers at /api/v1/`path`, when it is asked by the name `host`."""
         if not self._read_token:
-            self._read_token = self.strew("token", "new", "--role=read").strip()
+            self._read_token = self.token("read")
         return json.loads(self._get(f"{SERVICE}:7300", f"api/v1/{path}", self._read_token, host))
 
     def metrics(self, token: str) -> str:
@@ -147,17 +154,14 @@ class Release:
         return self._get(f"{address}:7301", "metrics", token, address)
 
     def _get(self, address: str, path: str, token: str, host: str) -> str:
-        """Ask a process as the ServiceMonitor does. Released charts had it ask without TLS."""
-        url = [f"http://{address}/{path}"]
-        if join := self.kubectl("get", "secret", "strew-join", "--ignore-not-found", "-o=json"):
-            authority = self._folder / "ca.pem"
-            authority.write_bytes(base64.b64decode(json.loads(join)["data"]["ca.pem"]))
-            url = ["--cacert", str(authority), "--connect-to", f"::{address}"]
-            url.append(f"https://{NODE_HOST}/{path}")
+        """Ask a process as the ServiceMonitor does."""
+        authority = self._folder / "ca.pem"
+        authority.write_text(self.secret("strew-join", "ca.pem"))
         return self.cluster.control.run(
             *("curl", "--silent", "--show-error", "--fail", "--header", f"Host: {host}"),
             *("--retry", 60, "--retry-delay", 1, "--retry-all-errors"),  # DNS may lag
-            *("--oauth2-bearer", token, *url),
+            *("--cacert", authority, "--connect-to", f"::{address}"),
+            *("--oauth2-bearer", token, f"https://{NODE_HOST}/{path}"),
         )
 
     def node_ids(self) -> set[str]:
@@ -173,14 +177,15 @@ class Release:
         digest = hashlib.sha256(content).hexdigest()
         self.strew("push", "-", reference, f"--digest={digest}", *flags, given=content)
 
-    def push_from_outside(self, path: Path, reference: str, *flags: str) -> None:
-        """Publish through `kubectl port-forward`, as the manual shows."""
+    def push_from_outside(self, path: Path, reference: str, *flags: str, key: str = "") -> None:
+        """Publish through `kubectl port-forward`: with a token as the manual shows, or a key."""
+        access = f"STREW_FLEET_KEY={key}" if key else f"STREW_TOKEN={self.token('publish')}"
         control = self.cluster.control
         forward = ("kubectl", "port-forward", "-n", "strew", "service/strew-serve", ":7300")
         log = control.start("port-forward", *forward)
         found = eventually(lambda: re.search(r"127\.0\.0\.1:\d+", log.read_text()), "port-forward")
         control.run(
-            *("env", f"STREW_FLEET_KEY={self.key()}", f"PYTHONPATH={ROOT}/src", sys.executable),
+            *("env", access, f"PYTHONPATH={ROOT}/src", sys.executable),
             *("-m", "strew", "push", path, reference, f"--at={found[0]}", *flags),
         )
 
@@ -192,8 +197,7 @@ class Release:
 
     def give_token(self, scope: str) -> None:
         """Make the Secret that the example needs, as the manual shows."""
-        token = self.strew("token", "new", "--role=read", f"--scope={scope}")
-        self.give_secret("strew-models", "token", token)
+        self.give_secret("strew-models", "token", self.token("read", f"--scope={scope}"))
 
     def start_example(self, name: str, machine: Host, reference: str, **values: Any) -> None:
         """Install the example chart: a pod that waits for `reference`."""

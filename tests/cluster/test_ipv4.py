@@ -27,10 +27,12 @@ from tests.cluster.pods import (
 from tests.cluster.release import (
     APPLICATIONS,
     IMAGE_TAG,
+    KEY,
     REPOSITORY,
     SERVE,
     SERVICE,
     TIMEOUT,
+    WITH_KEY,
     Release,
     installed,
 )
@@ -56,7 +58,14 @@ def test_the_guide_works_as_typed(cluster: Cluster, release: Release, tmp_path: 
 def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
     release.install()
     assert [token["joined"] for token in release.join_tokens()] == [2]
-    assert "strew_" in release.metrics(release.strew("token", "read").strip())
+    assert "strew_" in release.metrics(release.token("read", "--scope=*"))
+    may_write = ("kubectl", "auth", "can-i", "patch", "secret/strew-join", "-n", "strew")
+    for account, answer in (("strew", b"no\n"), ("strew-serve", b"yes\n")):
+        asked = cluster.control.attempt(*may_write, f"--as=system:serviceaccount:strew:{account}")
+        assert asked.stdout == answer
+    assert not [
+        path for it in cluster.machines for path in it.path("/var/lib/strew").rglob("fleet.key")
+    ]
     nodes = cluster.get("nodes")["items"]
     runtimes = [node["status"]["nodeInfo"]["containerRuntimeVersion"] for node in nodes]
     assert re.fullmatch(r"containerd://1\.6\S+ containerd://2\.\S+", " ".join(runtimes))
@@ -77,7 +86,7 @@ def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_pat
 
 
 def test_deleted_pods_come_back_with_their_data(cluster: Cluster, release: Release) -> None:
-    release.install({"node": {"follow": ["model:*"]}})
+    release.install(WITH_KEY | {"node": {"follow": ["model:*"]}})
     release.push("model:v7", V7, EVERYWHERE)
     release.push("tool:1", V8)
     address = release.pods()[SERVE]["status"]["podIP"]
@@ -87,7 +96,7 @@ def test_deleted_pods_come_back_with_their_data(cluster: Cluster, release: Relea
     assert release.pods()[SERVE]["status"]["podIP"] != address
 
     # Only serve has this name, and the pod asks its node, which has found serve's new address.
-    release.give_secret("fleet", "fleet.key", release.key())
+    release.give_secret("fleet", "fleet.key", KEY)
     with_key = {"tokenSecret": None, "keySecret": "fleet"}
     release.start_example("tool", cluster.machines[1], "tool:1", access=with_key)
     assert release.pod_has("tool", "/models/tool", V8)
@@ -169,8 +178,7 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
     release.uninstall()
     assert list(map(files_below, folders)) == before
     left = release.kubectl("get", "all,secrets,pvc,configmaps,quota", "--output=name").split()
-    kept = ["secret/strew", "persistentvolumeclaim/data-strew-serve-0"]
-    assert left == [*kept, "configmap/kube-root-ca.crt"]
+    assert left == ["persistentvolumeclaim/data-strew-serve-0", "configmap/kube-root-ca.crt"]
 
 
 def test_a_release_is_upgraded(
@@ -180,13 +188,16 @@ def test_a_release_is_upgraded(
     release.install({"image": {}}, chart=checkout(LAST_COMMIT, tmp_path) / "deploy/helm/strew")
     release.push("model:v7", V7, EVERYWHERE)
     release.give_token("model:*")
-    key, version, ids = release.key(), release.strew("--version"), release.node_ids()
+    key = release.secret("strew", "fleet.key")
+    version, ids = release.strew("--version"), release.node_ids()
 
     release.upgrade({"image": {"tag": IMAGE_TAG}})
     release.push("tool:1", V8, EVERYWHERE)
     assert all_have(cluster, "tool", V8)
 
-    assert release.key() == key and release.strew("--version") != version
+    assert release.strew("--version") != version
+    with pytest.raises(AssertionError, match="exit code 6"):
+        release.push_from_outside(make_file(tmp_path / "bad", 1000), "tool:2", key=key)
     assert release.node_ids() == ids
     for pod in release.pods().values():
         assert not any(it["restartCount"] for it in pod["status"]["containerStatuses"])
@@ -204,7 +215,9 @@ def test_a_release_is_upgraded(
     release.upgrade({"node": {"settings": {"rate-up": "400M"}}})
     assert release.pods()[SERVE]["metadata"]["uid"] == serve
 
-    release.upgrade({"fleetKey": {"value": "ab" * 32}})
+    release.kubectl("delete", "secret", "strew")
+    release.delete_pods()
+    release.wait_until_ready()
     release.push("model:v9", V8[::-1], EVERYWHERE)
     assert all_have(cluster, "model", V8[::-1])
     assert release.pod_has("mounting", "/model/model", V7)
@@ -400,16 +413,20 @@ def test_a_pod_shows_why_it_waits_and_keeps_its_files(cluster: Cluster, release:
     assert release.pod_has("server", "/model/model", V7)
 
 
-def test_a_node_with_another_key_is_not_ready(cluster: Cluster, release: Release) -> None:
+def test_nodes_follow_a_tracker_that_has_lost_its_volume(
+    cluster: Cluster, release: Release
+) -> None:
     release.install()
-    release.kubectl(
-        "patch", "secret", "strew", f'--patch={{"stringData": {{"fleet.key": "{"ab" * 32}"}}}}'
-    )
-    release.delete_pods(SERVE)
-    events = ("get", "events", "--field-selector=reason=Unhealthy")
-    eventually(lambda: "statuscode: 503" in release.kubectl(*events), "a failed probe")
-    ready = ("get", "daemonset", "-o=jsonpath={..status.numberReady}")
-    eventually(lambda: release.kubectl(*ready) == "0", "both nodes to be not Ready")
+    release.push("model:v7", V7, EVERYWHERE)
+    release.kubectl("scale", "statefulset/strew-serve", "--replicas=0")
+    eventually(lambda: SERVE not in release.pods(), "the end of the tracker")
+    cluster.machines[0].run("rm", "--recursive", "/run/volume/strew")
+    release.kubectl("scale", "statefulset/strew-serve", "--replicas=1")
+    release.kubectl("rollout", "status", "statefulset/strew-serve", TIMEOUT)
+    release.kubectl("rollout", "restart", "daemonset/strew-node")
+    release.kubectl("rollout", "status", "daemonset/strew-node", TIMEOUT)
+    release.push("model:v8", V8, EVERYWHERE)
+    assert all_have(cluster, "model", V8)
 
 
 def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Release) -> None:
@@ -438,31 +455,23 @@ def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Rele
         cluster.kubectl("uncordon", "m1")
 
 
-@pytest.mark.parametrize("is_new", [True, False], ids=["new", "running"])
-def test_one_value_locks_the_fleet_and_reverting_it_shuts_nobody_out(
-    cluster: Cluster, release: Release, tmp_path: Path, is_new: bool
+def test_a_key_counts_until_it_leaves_the_values_and_its_return_shuts_nobody_out(
+    cluster: Cluster, release: Release, tmp_path: Path
 ) -> None:
-    machine = cluster.machines[1]
-    if is_new:
-        release.install(VOLUMES | {"locked": True})
-        release.push("model:v7", V7)
-        release.apply(VOLUMES)
-    else:
-        release.install(VOLUMES)
-        release.push("model:v7", V7)
-        ids = release.node_ids()
-        release.upgrade({})
-        release.upgrade({"locked": True})
-        release.roll_back()
-        assert release.node_ids() == ids
-    assert "set locked=true" in release.kubectl("logs", SERVE, "--container=access")
-    token = release.strew("token", "new", "--role=read", "--scope=*").strip()
-    assert "strew_" in release.metrics(token)
-    file = make_file(tmp_path / "model", 3_000_000)
-    with pytest.raises(AssertionError, match="locked"):
-        release.push_from_outside(file, "model:v8")
-    token = release.strew("token", "new", "--role=publish").strip()
-    release.push_from_outside(file, "model:v8", f"--token={token}")
+    machine, file = cluster.machines[1], make_file(tmp_path / "model", 3_000_000)
+    release.install(VOLUMES | WITH_KEY)
+    (tmp_path / "v7").mkdir()
+    (tmp_path / "v7/model").write_bytes(V7)
+    release.push_from_outside(tmp_path / "v7/model", "model:v7", key=KEY)
+    ids = release.node_ids()
+    release.upgrade({"locked": True})
+    release.roll_back()
+    with pytest.raises(AssertionError, match="exit code 6"):
+        release.push_from_outside(file, "model:v8", key=KEY)
+    release.apply(VOLUMES)
+    assert release.node_ids() == ids
+    assert "strew_" in release.metrics(release.token("read", "--scope=*"))
+    release.push_from_outside(file, "model:v8")
     release.give_token("model:*")
     release.start_example("copying", machine, "model:v7")
     assert release.pod_has("copying", "/models/model", V7)

@@ -18,6 +18,7 @@ from typing import Any, Self
 
 import pytest
 
+from strew.security.certificates.own import files_in
 from strew_experiments.lab import namespaces
 from tests.support.processes import PATIENCE_S, until
 
@@ -40,10 +41,18 @@ def sped_up(rules: str, speed: int) -> str:
 
 class Prometheus:
     """A Prometheus that gets its targets from `tracker`, as a context manager. `states` are those
-    that each alert went through on each instance, in order. It runs in `namespace`, if given."""
+    that each alert went through on each instance, in order. It runs in `namespace`, if given.
+    `data` is the tracker's data folder, which has the authority's certificate."""
 
     def __init__(
-        self, folder: Path, tracker: str, token: str, *, speed: int = SPEED, namespace: str = ""
+        self,
+        folder: Path,
+        tracker: str,
+        data: Path,
+        token: str,
+        *,
+        speed: int = SPEED,
+        namespace: str = "",
     ) -> None:
         if shutil.which("prometheus") is None:
             pytest.skip("prometheus is not installed (make test-tools)")
@@ -55,8 +64,8 @@ class Prometheus:
         )
         config = (DEPLOY / "prometheus/prometheus.yml").read_text()
         config = config.replace("/etc/prometheus/strew.token", str(folder / "token"))
-        config = config.replace("https://10.0.0.1:7300", f"http://{tracker}")
-        config = re.sub(r" +(scheme|tls_config): .*\n", "", config)  # these fleets are not locked
+        config = config.replace("/etc/prometheus/strew.pem", str(files_in(data).ca))
+        config = config.replace("10.0.0.1:7300", tracker)
         every_ms = EVERY_MS * SPEED // speed
         config = re.sub(r"(_interval: )\w+", rf"\g<1>{every_ms}ms", config)
         (folder / "prometheus.yml").write_text(config)

@@ -190,9 +190,12 @@ def test_a_healthy_fleet_raises_no_alert(tmp_path: Path) -> None:
             node(host, "--follow", f"{role}:*")
         both = node(others[4], "--follow", "app:*", "--follow", "site:*")
         monitor = others[5]
-        token = fleet.key.viewer_token()
+        making = start(tracker, "token", "new", "--role=read", "--scope=*", "--at", address)
+        token = making.event("result")["token"]
         with Prometheus(
-            tmp_path / "prometheus", address, token, speed=SPEED, namespace=monitor.namespace
+            *(tmp_path / "prometheus", address, fleet.data, token),
+            speed=SPEED,
+            namespace=monitor.namespace,
         ) as prometheus:
             until(lambda: len(prometheus.query("up == 1")) == 6, "all to be scraped")
             # it takes 5 s of its own until it uses the first list, and these are minutes here

@@ -58,7 +58,6 @@ EXTRAS: dict[str, Any] = {
 EVERYTHING: dict[str, Any] = {
     "fleetKey": {"value": "ab" * 32},
     "image": {"tag": "7", "digest": "sha256:" + "0" * 64},
-    "locked": True,
     "commonLabels": {"owner": "platform"},
     "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "arn"}},
     "volumes": {"enabled": True, "namespaces": {"shop": ["model:*"], "*": ["public"]}},
@@ -172,17 +171,26 @@ def test_settings_and_variables_are_those_of_strew() -> None:
 
 
 @pytest.mark.slow
-def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluster() -> None:
-    secret = rendered({"fleetKey": {"value": "ab" * 32}})["Secret", "strew"]
-    assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-    assert base64.b64decode(secret["data"]["fleet.key"]).decode() == "ab" * 32
+@pytest.mark.guard("A machine cannot publish.")
+def test_the_chart_makes_no_fleet_key_and_gives_the_users_only_to_the_trackers() -> None:
     plain = rendered()
-    assert plain == rendered() and ("Job", "strew-key") in plain
-    assert ("Secret", "strew") not in plain
+    assert plain == rendered() and not re.search("fleet.key", str(plain), re.IGNORECASE)
+    given = rendered({"fleetKey": {"value": "ab" * 32}})
+    assert base64.b64decode(given["Secret", "strew"]["data"]["fleet.key"]).decode() == "ab" * 32
     theirs = rendered({"fleetKey": {"existingSecret": "theirs"}})
-    assert [name for kind, name in theirs if kind in ("Secret", "Job")] == ["strew-join"]
-    for workload in (theirs["DaemonSet", "strew-node"], theirs["StatefulSet", "strew-serve"]):
-        assert '"secret": {"name": "theirs"' in json.dumps(workload)
+    assert theirs.keys() == plain.keys()
+    for manifests, name in ((given, "strew"), (theirs, "theirs")):
+        assert f'"secret": {{"name": "{name}"' in json.dumps(
+            manifests["StatefulSet", "strew-serve"]
+        )
+        assert manifests["DaemonSet", "strew-node"] == plain["DaemonSet", "strew-node"]
+
+
+@pytest.mark.slow
+def test_the_value_locked_takes_the_key_out_and_changes_nothing_else() -> None:
+    plain, key = rendered(), {"fleetKey": {"existingSecret": "theirs"}}
+    for values in ({"locked": False}, {"locked": True}, key | {"locked": True}):
+        assert rendered(values) == plain
 
 
 def settings_of(values: dict[str, Any], folder: Path, chart: Path = CHART) -> list[Settings]:
@@ -202,7 +210,7 @@ def test_pods_restart_only_for_what_they_read() -> None:
 
     assert restarts({"serve": {"settings": {"keep": 5}}}) == [True, False]
     assert restarts({"node": {"settings": {"keep": 5}}}) == [False, True]
-    assert restarts({"fleetKey": {"value": "ab" * 32}}) == [True, True]
+    assert restarts({"fleetKey": {"value": "ab" * 32}}) == [True, False]
     authority = EVERYTHING["caBundle"]
     one, other = (templates({"caBundle": text}) for text in (authority, authority * 2))
     assert one[0] != other[0] and one[1] != other[1]
@@ -282,8 +290,9 @@ def test_labels_reach_all_objects_but_no_selector() -> None:
         assert {"owner": "platform", "team": "files"}.items() < template["metadata"][
             "labels"
         ].items()
-    account = manifests["ServiceAccount", "strew"]["metadata"]
-    assert account["annotations"] == EVERYTHING["serviceAccount"]["annotations"]
+    for name in ("strew", "strew-serve"):
+        account = manifests["ServiceAccount", name]["metadata"]
+        assert account["annotations"] == EVERYTHING["serviceAccount"]["annotations"]
 
 
 def test_nodes_keep_to_real_machines_with_linux_whatever_the_affinity() -> None:
@@ -315,26 +324,13 @@ def test_nodes_join_each_tracker_by_a_name_that_it_accepts(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_only_the_trackers_of_a_locked_fleet_may_write_its_join_token() -> None:
-    serve, node = pods({"locked": True})
-    (subject,) = rendered({"locked": True})["RoleBinding", "strew-join"]["subjects"]
+@pytest.mark.guard("A machine cannot pass as another")
+def test_only_the_trackers_may_write_the_join_token() -> None:
+    values = {"zones": {"label": ""}}
+    serve, node = pods(values)
+    (subject,) = rendered(values)["RoleBinding", "strew-join"]["subjects"]
     assert subject["name"] == serve["serviceAccountName"] != node["serviceAccountName"]
-
-
-@pytest.mark.slow
-def test_no_way_into_the_fleet_depends_on_the_value_locked() -> None:
-    """The fleet stays locked if that value is reverted."""
-    values = EVERYTHING | {"zones": {"label": ""}}
-    locked, reverted = (rendered(values | {"locked": value}) for value in (True, False))
-    assert locked.keys() - reverted.keys() == {("ServiceAccount", "strew-serve")}
-    changed = {name for name in reverted if locked[name] != reverted[name]}
-    assert changed == {("StatefulSet", "strew-serve"), ("RoleBinding", "strew-join")}
-    serve = reverted["StatefulSet", "strew-serve"]["spec"]["template"]["spec"]
-    (subject,) = reverted["RoleBinding", "strew-join"]["subjects"]
-    assert subject["name"] == serve["serviceAccountName"] == "strew", "it may have roles of a cloud"
     assert serve["automountServiceAccountToken"]
-    (endpoint,) = reverted["ServiceMonitor", "strew"]["spec"]["endpoints"]
-    assert (endpoint["scheme"], endpoint["tlsConfig"]["serverName"]) == ("https", NODE_HOST)
 
 
 def test_serve_has_no_volume_that_stops_a_drain() -> None:
@@ -408,13 +404,13 @@ def test_monitoring_has_the_alerts_and_the_dashboard_of_the_repository() -> None
     dashboard = manifests["ConfigMap", "strew-dashboard"]["data"]["strew.json"]
     assert json.loads(dashboard) == json.loads((DEPLOY / "grafana/strew.json").read_text())
     monitor = manifests["ServiceMonitor", "strew"]["spec"]
+    (endpoint,) = monitor["endpoints"]
+    assert (endpoint["scheme"], endpoint["tlsConfig"]["serverName"]) == ("https", NODE_HOST)
     for name in ("strew-serve", "strew-node"):
         service = manifests["Service", name]
         assert monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
         assert service["metadata"]["labels"][monitor["jobLabel"]] == "strew", "the alerts' job"
-        assert monitor["endpoints"][0]["port"] in {
-            port["name"] for port in service["spec"]["ports"]
-        }
+        assert endpoint["port"] in {port["name"] for port in service["spec"]["ports"]}
 
 
 # --- the commands of the containers --------------------------------------------------------------

@@ -2,20 +2,20 @@
 real tracker, with a dictionary in place of its Secret."""
 
 import base64
-import os
-import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from strew.client.machine.data_folders import ADDRESSES_FILE
+from strew.errors import DeniedError
 from strew.security.access.tokens import DAY_S, id_of
-from strew.security.fleet_state import state_in
 from tests.deploy.chart import pods
 from tests.support.machines import Fleet, Machine
+from tests.support.processes import Done, call, environment
 from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -25,11 +25,13 @@ class Container:
     """One life of the container `access`. `secret` has the texts in its Secret."""
 
     def __init__(
-        self, fleet: Fleet, serve: Machine, secret: dict[str, str], *, is_locked: bool
+        self, fleet: Fleet, serve: Machine, secret: dict[str, str], *, has_key: bool = False
     ) -> None:
         self.secret, self.may_write, self.ahead_days = secret, True, 0
         self._fleet, self._serve, self._ready = fleet, serve, fleet.folder / "ready"
-        container = pods({"locked": is_locked})[0]["containers"][1]
+        container = pods({"fleetKey": {"existingSecret": "key" if has_key else ""}})[0][
+            "containers"
+        ][1]
         program: dict[str, Any] = {"__name__": "access"}
         exec(container["command"][-1], program)
         assert container["readinessProbe"]["exec"]["command"][-1] == str(program["READY"])
@@ -68,15 +70,20 @@ class Container:
         return self._ready.exists()
 
 
-def test_the_secret_of_the_fleet_always_gets_a_valid_token(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with Fleet(tmp_path, empty=True) as fleet:
+@contextmanager
+def fleet_without_variable(folder: Path) -> Iterator[Fleet]:
+    """No process gets the fleet's key, unless it is given as a flag."""
+    with Fleet(folder, empty=True) as fleet:
+        del fleet.env["STREW_FLEET_KEY"]
+        yield fleet
+
+
+def test_the_secret_of_the_fleet_always_gets_a_valid_token(tmp_path: Path) -> None:
+    with fleet_without_variable(tmp_path) as fleet:
         serve, secret = fleet.tracker("serve"), dict[str, str]()
-        access = Container(fleet, serve, secret, is_locked=False)
+        access = Container(fleet, serve, secret)
         access.may_write = False
         assert not access.is_ready_after_a_look() and not access.is_ready_after_a_look()
-        assert state_in(serve.data) == "encrypted"
         access.may_write = True
         assert access.is_ready_after_a_look()
         assert access.tokens() == [id_of(secret["token"])], "failed writes cost no further token"
@@ -101,63 +108,63 @@ def test_the_secret_of_the_fleet_always_gets_a_valid_token(
         assert live == [id_of(secret["token"])], "replaced tokens raise no alert"
         access.ahead_days = 0
 
-        assert Container(fleet, serve, secret, is_locked=True).is_ready_after_a_look()
-        capsys.readouterr()
-        access = Container(fleet, serve, secret, is_locked=False)
-        assert not is_replaced() and state_in(serve.data) == "locked"
-        assert "set locked=true" in capsys.readouterr().out
+        access = Container(fleet, serve, secret)
+        assert not is_replaced(), "a restart keeps the token"
         assert access.strew("token", "revoke", id_of(secret["token"])).code == 0
         assert is_replaced()
 
-        del fleet.env["STREW_FLEET_KEY"]
-        node = fleet.member("next", "--join-token", secret["token"], by=[serve.at])
-        assert state_in(node.data) == "locked"
+        fleet.member("next", "--join-token", secret["token"], by=[serve.at])
+        listed = access.strew("token", "ls").final["tokens"]
+        assert [it["joined"] for it in listed if it["id"] == id_of(secret["token"])] == [1]
 
 
-@pytest.mark.parametrize("is_locked", [False, True])
+def fill_secret(fleet: Fleet, serve: Machine, secret: dict[str, str], *, has_key: bool) -> None:
+    """Start the container, and put its token where the nodes' pods have it."""
+    assert Container(fleet, serve, secret, has_key=has_key).is_ready_after_a_look()
+    (fleet.folder / "join.token").write_text(secret["token"])
+
+
+def push(fleet: Fleet, serve: Machine, reference: str, *flags: str) -> Done:
+    file = make_file(fleet.folder / "source/app", 1000)
+    return fleet.call("push", str(file), reference, "--at", serve.at, "--deadline=60s", *flags)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
 def test_a_restarted_node_follows_a_tracker_that_has_lost_its_volume(
-    is_locked: bool, tmp_path: Path
+    has_key: bool, tmp_path: Path
 ) -> None:
-    with Fleet(tmp_path, empty=True) as fleet:
-        serve, secret = fleet.tracker("serve"), dict[str, str]()
-
-        def fill_secret() -> None:
-            assert Container(fleet, serve, secret, is_locked=is_locked).is_ready_after_a_look()
-            (tmp_path / "join.token").write_text(secret["token"])
-
-        fill_secret()
-        key = fleet.env.pop("STREW_FLEET_KEY")
+    with fleet_without_variable(tmp_path) as fleet:
+        serve = fleet.tracker("serve", *[f"--fleet-key={fleet.key.text}"] * has_key)
+        fill_secret(fleet, serve, secret := dict[str, str](), has_key=has_key)
         node = fleet.member("one", "--join-token", "join.token", by=[serve.at], follow="app:*")
-        fleet.env["STREW_FLEET_KEY"] = key
         assert node.running.stop() == serve.running.stop() == 0
         serve.forget()
         serve.start()
-        fill_secret()
+        fill_secret(fleet, serve, secret, has_key=has_key)
         node.start()
-        file = make_file(tmp_path / "source/app", 1000)
-        fleet.env |= {"STREW_AT": serve.at, "STREW_DATA": str(serve.data)}
-        done = fleet.call("push", str(file), "app:1", "--expect=1", "--deadline=60s")
+        done = push(fleet, serve, "app:1", f"--data={serve.data}", "--expect=1")
         assert done.code == 0, done.out
 
 
-@pytest.mark.parametrize(
-    ("is_member", "settings", "given"),
-    [
-        (False, {}, "token"),
-        (True, {}, "token key"),
-        (False, {"trust": "ed25519:" + "A" * 43}, "token key"),
-    ],
-)
-def test_a_new_machine_joins_without_the_fleet_key(
-    is_member: bool, settings: dict[str, str], given: str, tmp_path: Path
-) -> None:
-    container = pods({"node": {"settings": settings}})[1]["containers"][0]
-    stand_in = tmp_path / "strew"
-    stand_in.write_text("echo ${STREW_JOIN_TOKEN:+token} ${STREW_FLEET_KEY:+key} >&2")
-    stand_in.chmod(0o755)
-    if is_member:
-        (tmp_path / ADDRESSES_FILE).touch()
-    env = {it["name"]: it.get("value", "") for it in container["env"]}
-    env |= {"STREW_DATA": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    done = subprocess.run(container["command"], env=env, capture_output=True, text=True)
-    assert done.stderr == f"{given}\n"
+def test_a_key_counts_until_it_leaves_the_values(tmp_path: Path) -> None:
+    with fleet_without_variable(tmp_path) as fleet:
+        key = f"--fleet-key={fleet.key.text}"
+        serve = fleet.tracker("serve", key)
+        fill_secret(fleet, serve, secret := dict[str, str](), has_key=True)
+        fleet.member("one", "--join-token", "join.token", by=[serve.at], follow="app:*")
+
+        def push_from_outside(reference: str) -> int:
+            file = make_file(tmp_path / "source/app", 1000)
+            words = ("push", str(file), reference, "--at", serve.at, key, "--expect=1")
+            return call(*words, env=environment(tmp_path / "outside"), cwd=tmp_path).code
+
+        (tmp_path / "outside").mkdir()
+        assert push_from_outside("app:1") == 0
+        serve.flags = ()
+        serve.restart()
+        fill_secret(fleet, serve, secret, has_key=False)
+        assert push_from_outside("app:2") == DeniedError.exit_code
+        fleet.member("two", "--join-token", "join.token", by=[serve.at], follow="app:*")
+        done = push(fleet, serve, "app:3", f"--data={serve.data}", "--expect=2")
+        assert done.code == 0, done.out
+        assert serve.names("app:1") and not serve.names("app:2")

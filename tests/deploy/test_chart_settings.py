@@ -18,8 +18,9 @@ jsonschema = pytest.importorskip("jsonschema")
 
 DEFINITIONS = json.loads((DEPLOY / "helm/strew/values.schema.json").read_text())["definitions"]
 
-OF_CHART = {"listen", "data", "into", "fleet-key", "zone", "join", "follow", "profile"}
+OF_CHART = {"listen", "data", "into", "fleet-key", "zone", "join", "follow"}
 KEYS = sorted(keys.KEYS.keys() - OF_CHART)
+IGNORED = keys.IGNORED.keys() - {"profile"}
 
 FREE_UNITS = ("file", "folder", "command", "HOST:PORT", "host", "repository")
 """The schema takes any text for these."""
@@ -50,7 +51,7 @@ def values_for(setting: Setting) -> list[Any]:
 
 def test_the_schema_has_the_settings_of_strew() -> None:
     """After a new setting, add it to `definitions` in values.schema.json."""
-    assert sorted(DEFINITIONS["settings"]["properties"]) == KEYS
+    assert sorted(DEFINITIONS["settings"]["properties"]) == sorted([*KEYS, *IGNORED])
 
 
 @pytest.mark.parametrize("key", KEYS)

@@ -42,8 +42,8 @@ ENTRYPOINT serve > /tmp/serve.out 2> /tmp/serve.err & serve=$!
 healthy() { HEALTHCHECK; }
 for i in $(seq 600); do healthy && break; sleep 0.1; done
 healthy
-key=$(cat /data/fleet.key)
-STREW_DATA=/data/node STREW_FLEET_KEY=$key ENTRYPOINT node \
+token=$(ENTRYPOINT token new --role join)
+STREW_DATA=/data/node STREW_JOIN_TOKEN=$token ENTRYPOINT node \
     --join 127.0.0.1 --follow 'app:*' > /tmp/node.out 2> /tmp/node.err & node=$!
 head -c 20000000 /dev/urandom > /tmp/app.bin
 ENTRYPOINT push /tmp/app.bin app:1 --wait --expect 1

@@ -189,14 +189,24 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Containers) -> Non
     assert "needs a token" in fleet.on(WEB2, "echo > a; ! strew push a app:2 --at 10.0.0.1")
     assert " live " not in fleet.on(WEB1, "strew token ls | grep ansible")
     fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
-    fleet.assert_kept_secret(WEB2, "/var/lib/strew-node/data/fleet.key")
+    for address in (WEB1, WEB2):
+        assert not fleet.on(address, "find /etc/strew /var/lib/strew-* -name fleet.key")
     assert "web2" in fleet.on(WEB1, "strew evict web2")
 
 
-def test_a_fleet_of_the_last_version_is_upgraded_machine_by_machine(fleet: Containers) -> None:
+@pytest.mark.parametrize("profile", ["shared-key", "strict"])
+def test_a_fleet_of_the_last_version_is_upgraded_machine_by_machine(
+    fleet: Containers, profile: str, tmp_path: Path
+) -> None:
+    (tmp_path / "last").symlink_to(checkout(LAST_COMMIT, tmp_path))
+    fleet.edit("fleet.yml", "  vars:\n", f"  vars:\n    strew_profile: {profile}\n")
+    fleet.edit("fleet.yml", "[strew/deploy", "[last/deploy")
     fleet.play(f"--extra-vars strew_version={LAST}-1")
     assert fleet.on(WEB2, "strew --version") == f"strew {LAST}\n"
     fleet.release()
+    fleet.on(WEB2, "install -m 600 /var/lib/strew-node/data/fleet.key /etc/strew")
+    fleet.edit("fleet.yml", "[last/deploy", "[strew/deploy")
+    assert "Set strew_version" in fleet.play(succeeds=False)
     node_id = fleet.on(WEB2, "cat /var/lib/strew-node/data/node.id")
 
     fleet.play("--limit web1 --extra-vars strew_version=latest")
@@ -211,24 +221,10 @@ def test_a_fleet_of_the_last_version_is_upgraded_machine_by_machine(fleet: Conta
     assert fleet.on(WEB2, "cat /var/lib/strew-node/data/node.id") == node_id
     fleet.on(WEB1, "strew rollback app:2.0 --expect 2")
     assert fleet.on(WEB2, "cat /srv/strew/app/current/version") == "1.0\n"
-
-
-def test_a_running_fleet_is_locked_without_a_restart(fleet: Containers) -> None:
-    fleet.edit("fleet.yml", "profile: strict", "profile: shared-key")
-    fleet.play()
-    fleet.on(WEB2, "test ! -e /etc/strew/fleet.key")
-    fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
-
-    # A node that has the fleet key from an earlier role keeps getting it.
-    fleet.on(WEB2, "echo outdated > /etc/strew/fleet.key")
-    fleet.play("--limit web2")
-    first = fleet.pids()
-    assert fleet.on(WEB2, "stat -c '%a %U' /etc/strew/fleet.key") == "600 root\n"
-    fleet.assert_kept_secret(WEB2, "/etc/strew/fleet.key")
-    assert fleet.changes("--extra-vars strew_profile=strict") == {"web1": 1, "web2": 0}
-    fleet.release()
-    assert fleet.pids() == first
-    assert "The fleet is locked" in fleet.play(succeeds=False)
+    fleet.on(WEB2, "echo > a; ! strew push a app:3 --at 10.0.0.1 --fleet-key /etc/strew/fleet.key")
+    assert "app:3" not in fleet.on(WEB1, "strew ls")
+    assert fleet.changes() == {"web1": 0, "web2": 0}
+    assert "web2" in fleet.on(WEB1, "strew evict web2")
 
 
 def test_trackers_join_by_token_and_one_carries_the_fleet(fleet: Containers) -> None:

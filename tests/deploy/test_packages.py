@@ -55,7 +55,9 @@ start_fleet() {{
   run_as_service serve
   for _ in $(seq 100); do strew ls > ls.log 2>&1 && break; sleep 0.2; done
   cat ls.log
-  run_as_service node STREW_FLEET_KEY=/var/lib/strew-serve/data/fleet.key
+  test -e /var/lib/strew-node ||
+    echo "join-token = '$(strew token new --role join)'" >> /etc/strew/node.toml
+  run_as_service node
 }}
 start_fleet
 head -c 5M /dev/urandom > app.bin
@@ -79,7 +81,7 @@ kill $(jobs -p); wait
 test ! -e /usr/bin/strew -a ! -L /usr/bin/strew -a ! -e /usr/lib/strew
 test ! -e /usr/share/doc/strew -a ! -e /etc/containers
 cmp app.bin /var/lib/strew-node/files/app.bin
-test -e /var/lib/strew-serve/data/fleet.key
+test -e /var/lib/strew-serve/data/authority.key
 grep -r '^listen = "127' /etc/strew
 """
 

@@ -129,7 +129,8 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
         fleet.knows(*fleet.machines)
         fleet.machines.pop("left").running.stop()  # a killed one is away only much later
         manifest = fleet.push(make_file(folder / "source/file", SIZE_BYTES), "other:1")
-        with Prometheus(folder / "prometheus", fleet.at, fleet.key.viewer_token()) as prometheus:
+        token = fleet.token("read", "--scope=*")
+        with Prometheus(folder / "prometheus", fleet.at, fleet.data, token) as prometheus:
             all_members = len(fleet.machines) + 1
             until(lambda: len(prometheus.query("up == 1")) == all_members, "all to be scraped")
             harm(fleet, disk, manifest.id, prometheus)

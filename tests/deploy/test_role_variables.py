@@ -13,8 +13,10 @@ import yaml
 from packages.tree import ROOT
 from strew.client.machine.systemd import UNITS
 from strew.security.certificates.own import files_in
-from strew.security.fleet_state import STATE_FILE
+from strew.security.vault import ADMIN_FILE
 from strew.settings.keys import KEYS
+from tests.support.machines import Fleet
+from tests.support.processes import until
 from tests.support.programs import program
 
 VARIABLES = yaml.safe_load((ROOT / "deploy/ansible/vars/main.yml").read_text())
@@ -31,8 +33,26 @@ def test_the_role_shows_no_secret_setting() -> None:
 def test_the_role_finds_the_keys_of_serve() -> None:
     assert VARIABLES["strew_serve_data"] == str(UNITS["serve"].data)
     assert VARIABLES["strew_node_data"] == str(UNITS["node"].data)
-    assert VARIABLES["strew_state_file"] == STATE_FILE
+    assert f"/{ADMIN_FILE} " in (ROOT / "deploy/ansible/tasks/main.yml").read_text()
+    assert Path(VARIABLES["strew_authority_file"]) == files_in(Path()).ca
     assert Path(VARIABLES["strew_certificate_file"]) == files_in(Path()).certificate
+
+
+@pytest.mark.slow
+def test_the_role_tells_fleets_apart_also_after_a_new_authority(tmp_path: Path) -> None:
+    script = re.sub(r"{{ (\w+) }}", lambda name: VARIABLES[name[1]], VARIABLES["strew_print_fleet"])
+
+    def fleet_of(data: Path) -> str:
+        return subprocess.check_output(["sh", "-c", script, "sh", data], text=True)
+
+    with Fleet(tmp_path) as fleet:
+        node, other = fleet.node("one"), fleet.tracker("other")
+        line, before = fleet_of(fleet.data), files_in(node.data).certificate.read_bytes()
+        assert line == fleet_of(node.data) != fleet_of(other.data)
+        assert line.startswith("fleet ") and fleet_of(tmp_path / "new") == ""
+        fleet.ask("lock", "--new-authority")
+        until(lambda: files_in(node.data).certificate.read_bytes() != before, "a new certificate")
+        assert line == fleet_of(fleet.data) == fleet_of(node.data)
 
 
 def test_the_role_does_not_take_its_own_results_for_unknown_variables() -> None:
@@ -43,7 +63,6 @@ def test_the_role_does_not_take_its_own_results_for_unknown_variables() -> None:
 
 WRONG = {
     "no-serve": ({"strew_serve_group": "missing"}, "must have at least one machine"),
-    "mixed": ({"strew_profile": "strict"}, "the same on all machines"),
     "no-key": ({"strew_repository": "http://packages.example.org"}, "Set strew_repository_key"),
     "no-list": ({"strew_hook_may": "reload app"}, "strew_hook_may must be a list"),
     "any-unit": ({"strew_hook_may": ["reload *"]}, "strew_hook_may must be a list"),
@@ -66,6 +85,7 @@ WRONG = {
 def test_wrong_variables_are_refused_before_a_machine_is_reached(tmp_path: Path) -> None:
     hooks = {"a:*": "systemctl reload app", "b:*": ["/opt/my app/hook", "two words"]}
     right = {"strew_hook_may": ["reload app@1.service"], "strew_node_settings": {"run": hooks}}
+    right["strew_profile"] = "strict"
     inventory = {
         "strew_serve": {"hosts": {"right": right}},
         "strew_nodes": {"hosts": {name: given for name, (given, _) in WRONG.items()}},
@@ -83,6 +103,7 @@ def test_wrong_variables_are_refused_before_a_machine_is_reached(tmp_path: Path)
         text=True,
     ).stdout
     failures = [line for line in printed.splitlines() if line.startswith("failed: ")]
+    assert "strew_profile is ignored" in printed
     assert len(failures) == len(WRONG), printed
     for name, (_, message) in WRONG.items():
         (line,) = [line for line in failures if f"[{name}]" in line]

@@ -18,12 +18,12 @@ from typing import Any, Self
 import pytest
 
 from strew.errors import ConfigurationError, UsageError
-from strew.fleet_key import FleetKey
 from strew.security.certificates.pem import TlsFiles
 from strew.security.key_files import read_signing_key
 from strew.settings.keys import KEYS
 from tests.mirrors.registry import NODE, Registry, docker_config, image, layer
 from tests.security.certificates.issued import Issuer
+from tests.support.keyrings import KEY
 from tests.support.machines import Api
 from tests.support.processes import call, environment, until
 from tests.support.trees import make_file, same_bytes
@@ -174,12 +174,7 @@ class Admin:
 
     def __init__(self, serve: Service, home: Path) -> None:
         self._home = home
-        self._env = environment(
-            home,
-            STREW_AT=serve.address,
-            STREW_FLEET_KEY=str(serve.data / "fleet.key"),
-        )
-        self.admin_token = str(serve.data / "admin.token")
+        self._env = environment(home, STREW_AT=serve.address, STREW_DATA=str(serve.data))
 
     def __call__(self, *words: str, **env: str) -> dict[str, Any]:
         done = call(*words, "--json", env=self._env | env, cwd=self._home)
@@ -190,11 +185,11 @@ class Admin:
 @pytest.mark.slow
 @pytest.mark.system
 def test_a_node_with_a_key_file_gets_what_others_may_read(machines: Path, tmp_path: Path) -> None:
-    with Service(machines / "a", "serve") as serve:
+    with Service(machines / "a", "serve", fleet_key=KEY.text) as serve:
         admin = Admin(serve, tmp_path)
         node = Service(machines / "b", "node", join=serve.address, follow="app:*")
         key_file = node.root / "etc/strew/fleet.key"
-        shutil.copy(serve.data / "fleet.key", key_file)
+        key_file.write_text(KEY.text)
         key_file.chmod(0o600)
         with node:
             source = make_file(tmp_path / "app.bin", 300_000)
@@ -202,14 +197,13 @@ def test_a_node_with_a_key_file_gets_what_others_may_read(machines: Path, tmp_pa
             installed = node.root / "var/lib/strew-node/files/app.bin"
             assert same_bytes(source, installed)
             assert node.is_readable(installed, STRANGER)
-            key = FleetKey.parse(key_file.read_text().strip())
             port = int(node.address.rpartition(":")[2])
-            assert Api(port, key).metric("process_resident_memory_bytes") > 0
-            assert Api(port, key).metric("process_cpu_seconds_total") > 0
+            assert Api(port, node.data).metric("process_resident_memory_bytes") > 0
+            assert Api(port, node.data).metric("process_cpu_seconds_total") > 0
             assert node.stop() == 0
         assert "result=done" in node.log.read_text(), "the journal has the log"
         for log in (serve.log, node.log):
-            assert key.text not in log.read_text()
+            assert KEY.text not in log.read_text()
 
 
 @pytest.mark.slow
@@ -229,10 +223,11 @@ def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path
     """It runs beside the tracker, whose secrets its hook cannot read."""
     with Service(machines / "a", "serve") as serve:
         admin = Admin(serve, tmp_path)
-        token = admin("token", "new", "--role", "join", "--token", admin.admin_token)["token"]
+        token = admin("token", "new", "--role", "join")["token"]
         settings = {"follow": "site:*", "into": "/srv/www", "join_token": token}
         key, own = "/var/lib/strew-serve/data/authority.key", "/etc/strew/node.toml"
         paths = f"{own} /etc/strew/serve.toml {key} /proc/{serve.process.pid}/root{key}"
+        paths += " /var/lib/strew-serve/data/admin.token"
         settings["run"] = f"sh -c 'grep -ls . {paths} > /srv/www/readable; true'"
         node = Service(serve.root, "node", join=serve.address, **settings)
         into = node.give_to_service("srv/www", GROUP, 0o2750)
@@ -254,7 +249,7 @@ def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path
 
 @pytest.mark.slow
 @pytest.mark.system
-def test_a_node_of_profile_strict_renews_its_certificate(machines: Path, tmp_path: Path) -> None:
+def test_a_node_renews_its_hand_made_certificate(machines: Path, tmp_path: Path) -> None:
     issuer = Issuer(tmp_path / "ca")
 
     def certified(service: Service, files: TlsFiles) -> Service:
@@ -263,16 +258,14 @@ def test_a_node_of_profile_strict_renews_its_certificate(machines: Path, tmp_pat
         service.give_to_service("etc/strew/tls")
         return service
 
-    strict = {"profile": "strict"}
-    strict |= {f"tls_{name}": f"/etc/strew/tls/{name}" for name in ("cert", "key")}
-    strict["tls_ca"] = "/etc/strew/tls/ca.pem"
-    serve = Service(machines / "a", "serve", tls_issuer="/srv/ca", **strict)
+    tls = {f"tls_{name}": f"/etc/strew/tls/{name}" for name in ("cert", "key")}
+    tls["tls_ca"] = "/etc/strew/tls/ca.pem"
+    serve = Service(machines / "a", "serve", tls_issuer="/srv/ca", **tls)
     shutil.copytree(issuer.folder, serve.root / "srv/ca")
     serve.give_to_service("srv/ca")
     with certified(serve, issuer.files("serve")):
         trusted = read_signing_key(serve.data / "publisher.key").public.text
-        node = Service(machines / "b", "node", join=serve.address, trust=trusted, **strict)
-        shutil.copy(serve.data / "fleet.key", node.root / "etc/strew/fleet.key")
+        node = Service(machines / "b", "node", join=serve.address, trust=trusted, **tls)
         due_soon = issuer.files("node", for_s=90, at_s=-55)
         with certified(node, due_soon):
             certificate = node.root / "etc/strew/tls/cert"
@@ -308,8 +301,7 @@ def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
         threading.Thread(target=bucket.serve_forever, args=(0.01,)).start()
         try:
             with service:
-                key = str(service.data / "fleet.key")
-                env = environment(tmp_path, STREW_AT=service.address, STREW_FLEET_KEY=key)
+                env = environment(tmp_path, STREW_AT=service.address, STREW_DATA=str(service.data))
                 done = call("push", "s3://models/x.bin", "x:1", env=env, cwd=tmp_path)
         finally:
             bucket.shutdown()
