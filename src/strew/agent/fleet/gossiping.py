@@ -10,9 +10,10 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.udp_check import UdpCheck
@@ -49,6 +50,9 @@ from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread, next_beat
+
+if TYPE_CHECKING:
+    from strew.agent.fleet.known_tokens import KnownTokens
 
 INCARNATION_FILE = "incarnation"
 
@@ -118,12 +122,12 @@ def _decode_datagram(decode: Callable[[bytes], M], data: bytes, *, encrypted: bo
 
 class Gossiping:
     """The UDP port and the exchanges of one node. A process without it knows other nodes from
-    trackers only."""
+    trackers only. `key` is that of a ticket; a member of a fleet gets its key later."""
 
     def __init__(
         self,
         driver: Driver,
-        key: FleetKey,
+        key: FleetKey | None,
         clients: Clients,
         metrics: AgentMetrics,
         seeds: Sequence[Address],
@@ -139,6 +143,8 @@ class Gossiping:
         self._hosts: dict[Address, str] = {}
         """The IP address that each seed last resolved to."""
         self.port = DatagramPort(key, kinds(dht_open=dht_open), self._on_datagram, driver.now)
+        self.known_tokens: KnownTokens | None = None
+        """Both sides of an exchange compare the versions of these."""
         self._udp_check = UdpCheck()
         self._awake_by_s = 0.0
         self._tokens = itertools.count()
@@ -173,8 +179,8 @@ class Gossiping:
 
     def seed_returned(self, seed: Address) -> None:
         """Have a few nodes begin an exchange with a tracker that has returned. Until then it knows
-        no members, so its revocations reach nobody. If it was restored from a backup in a locked
-        fleet, it also lacks the newer evictions, and cannot read datagrams."""
+        no members, so its revocations reach nobody. If it was restored from a backup, it also lacks
+        the newer evictions, and cannot read datagrams."""
         node, host = self._driver.node, self._hosts.get(seed)
         living = node.gossip.living if node is not None and node.gossip is not None else 0
         if host is not None and random.random() * living < TELLING_NODES:
@@ -211,13 +217,14 @@ class Gossiping:
     async def _exchange(self, action: Exchange) -> None:
         address = Address(action.host, action.port)
         try:
-            body = await self._clients.at(address).exchange(protocol.encode(action.message))
+            body = await self._clients.at(address).exchange(self._encode(action.message))
             answer = await _decode_exchange(body)
         except StrewError as error:
             _log.debug("exchange failed", node=str(address), reason=error.message)
             self._driver.tell(ExchangeFailed(*address, error.message))
         else:
             self._note_exchange(answer)
+            self._compare_tokens(answer, address)
             seen = answer.seen if isinstance(answer, protocol.Differences) else ""
             nat = seen if is_dialable(seen) and not is_own_address(seen) else ""
             self._driver.tell(ExchangeAnswered(*address, answer, nat))
@@ -225,7 +232,16 @@ class Gossiping:
     def answer(self, action: AnswerExchange) -> None:
         response = self._responses.get(action.token)
         if response is not None and not response.done():
-            response.set_result(protocol.encode(action.message))
+            response.set_result(self._encode(action.message))
+
+    def _encode(self, message: protocol.ExchangeMessage) -> bytes:
+        if self.known_tokens is not None and not isinstance(message, protocol.Entries):
+            message = replace(message, readers=self.known_tokens.version)
+        return protocol.encode(message)
+
+    def _compare_tokens(self, message: protocol.ExchangeMessage, sender: Address) -> None:
+        if self.known_tokens is not None and not isinstance(message, protocol.Entries):
+            self.known_tokens.offered(self._clients.at(sender), message.readers)
 
     # --- from outside ----------------------------------------------------------------------------
 
@@ -243,6 +259,7 @@ class Gossiping:
         message = await _decode_exchange(body)
         require_certified(transport, message.sender.id)
         self._note_exchange(message)
+        self._compare_tokens(message, Address(message.sender.host, message.sender.port))
         if len(self._responses) >= protocol.EXCHANGES_MAX:
             raise UnavailableError("too many exchanges at once; try again")
         token = next(self._tokens)

@@ -1,22 +1,15 @@
 """Evicts a machine from the fleet.
 
-In profile strict a signed record revokes the certificate of the machine on all members
+A signed record revokes the certificate of the machine on all members
 (strew.security.certificates.eviction), and an issuer in this process no longer renews it. The
 token that the machine joined with is revoked, and so is that of a user, with which it could come
 back. The shared key rotates (strew.agent.trust.key_rotation). Evicting a join token evicts the
 machines that came with it.
-
-In profile lab every machine with the fleet key is a member, under any id and address, so that a
-single one cannot be excluded. This process restarts with a new key and authority instead, and each
-remaining machine has to be let in again by a join token. All other tokens are revoked too: without
-TLS the evicted machine may have seen them.
 """
 
 from __future__ import annotations
 
-import asyncio
 import datetime
-import secrets
 from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse
 from typing import TYPE_CHECKING
@@ -27,7 +20,6 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
-from strew.agent.supervision import restart
 from strew.agent.trust.admitted import admitted_by, machine_report
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
@@ -35,8 +27,7 @@ from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.api.handlers.tokens import token_report
 from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.announce.naming import next_version
-from strew.errors import ConfigurationError, DeniedError, DiskError, UsageError, see_manual
-from strew.fleet_key import SECRET_BYTES, FleetKey
+from strew.errors import DeniedError, DiskError, UsageError
 from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.envelope import envelope_of
@@ -47,16 +38,10 @@ from strew.security.access.tokens import Record
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
-from strew.settings.config import FLEET_KEY_FILE
-from strew.settings.settings import Settings
-from strew.store.system.posix import disk_error, write_whole
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
-
-ANSWER_WITHIN_S = 0.5
-"""Delay of the restart, to send the answer first."""
 
 EVICTED_AT_ONCE = 500
 """Machines that one request evicts. Lower: the shared key rotates more often; higher: the answer
@@ -66,8 +51,7 @@ _log = Logger(__name__)
 
 
 class CertificateEviction:
-    """Evicts a machine in profile strict: a signed record revokes its certificate on all
-    members."""
+    """Evicts a machine: a signed record revokes its certificate on all members."""
 
     def __init__(
         self,
@@ -101,7 +85,6 @@ class CertificateEviction:
         token = vault.record(request.peer)
         ending, kept = self._tokens_of(request, holder)
         report = EvictionReport(
-            profile="strict",
             node=self._peer,
             renews=issuer is not None,
             turns=self._protection.negotiates,
@@ -197,7 +180,7 @@ class CertificateEviction:
         leaves out hand-made certificates, whose holders may come back. Raises StrewError."""
         issuer, index, trust = self._issuer(), self._names.by_gossip(), self._trusting.trust
         state = index.access_count(), trust.key_ids
-        if issuer is None or state == self._alike or not self._protection.is_locked:
+        if issuer is None or state == self._alike:
             return
         listed = await in_thread(issuer.authority.evicted)
         recorded, pace = set[str](), LoopTurns()
@@ -222,8 +205,7 @@ class CertificateEviction:
         if not self._trusting.admits(signed):
             raise DeniedError(
                 "this process does not trust its own signature",
-                hint="run this at 'strew serve', whose key the fleet trusts; if its key was "
-                "revoked, start it with --sign-with and a new key",
+                hint="if its key was revoked, start it with --sign-with and a new key",
             )
         return signed
 
@@ -237,80 +219,3 @@ class CertificateEviction:
                 others,
             )
         return tuple(map(PeerId, others))
-
-
-class FleetKeyReplacement:
-    """Evicts a machine in profile lab: this process restarts with a new fleet key. `forget` is told
-    the id or name of the machine, which is not expected back."""
-
-    def __init__(
-        self,
-        peer: PeerId,
-        settings: Settings,
-        key: FleetKey,
-        vault: Vault,
-        forget: Callable[[str], None],
-        renew_authority: Callable[[], None],
-        *,
-        owns_key: bool,
-    ) -> None:
-        self._peer = peer
-        self._settings = settings
-        self._key = key
-        self._vault = vault
-        self._forget = forget
-        self._renew_authority = renew_authority
-        self._owns_key = owns_key
-
-    async def __call__(self, request: EvictionRequest) -> EvictionReport:
-        if request.alone or request.dry_run:
-            raise UsageError(
-                "this fleet is not locked, so an eviction replaces the fleet key and all tokens",
-                hint="use 'strew lock' first",
-            )
-        report = await in_thread(self._replace, request)
-        self._forget(request.peer)
-        self._forget(request.name)
-        asyncio.get_running_loop().call_later(ANSWER_WITHIN_S, restart)
-        return report
-
-    def _replace(self, request: EvictionRequest) -> EvictionReport:
-        if not self._owns_key:
-            raise UsageError(
-                "this machine joined the fleet, so it cannot replace the fleet key",
-                hint="run this where the fleet key was created: 'strew serve', or the first node",
-            )
-        if self._settings.fleet_key is not None:
-            raise ConfigurationError(
-                "this process was given its fleet key by a setting, which it cannot change",
-                hint="without --fleet-key and STREW_FLEET_KEY it makes its own",
-            )
-        if self._settings.state is not None:
-            raise ConfigurationError(
-                "the fleet key belongs to all trackers on the database",
-                hint="replace it by hand: "
-                + see_manual("docs/reference/fleet-key.md", "Replace the fleet key"),
-            )
-        if request.fleet_key != self._key.fingerprint():
-            raise UsageError(
-                "the fleet key was replaced already", hint="run the command again with the new one"
-            )
-        new = FleetKey(secrets.token_bytes(SECRET_BYTES))
-        path = self._settings.data_folder / FLEET_KEY_FILE
-        try:
-            write_whole(path, f"{new.text}\n".encode())
-        except OSError as error:
-            raise disk_error(error, "write", path) from None
-        self._renew_authority()  # the evicted machine has a certificate of the old one
-        vault = self._vault
-        live = [record for record in vault.records() if record.state(vault.now()) == "live"]
-        for record in live:
-            vault.revoke(record.id)
-        _log.warning("the fleet key is replaced: restarting", key=new.fingerprint())
-        return EvictionReport(
-            profile="lab",
-            node=self._peer,
-            fleet_key=new.fingerprint(),
-            key_file=str(path.absolute()),
-            tokens=len(live),
-        )

@@ -1,11 +1,8 @@
 """`strew evict`: removes a machine from the fleet, and prints the remaining steps."""
 
-import asyncio
-import contextlib
-import dataclasses
 import re
 from collections.abc import Sequence
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, NamedTuple
 
 from cryptography import x509
 from msgspec.structs import replace
@@ -17,54 +14,29 @@ from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
-from strew.cli.terminal.tables import table
 from strew.cli.views.access import machine_label, token_label
 from strew.client.connection import at_one, connected_by_token
 from strew.client.fleet.addresses import ID_CHARS_MIN, is_called, label_of, with_addresses
-from strew.client.machine.data_folders import is_local
-from strew.client.machine.key_lookup import fleet_key
 from strew.client.output.text import counted, first_few, one_line
 from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,
-    DeniedError,
     NotFoundError,
-    StrewError,
-    UnavailableError,
     UsageError,
     quoted,
 )
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import id_of
 from strew.security.certificates.authority import peer_of
 from strew.security.certificates.files import public_bytes
-from strew.settings.config import Configuration
 from strew.settings.settings import Settings
 
 app = command_app(
     "evict",
     "Remove a machine, or the holder of a token, from the fleet for good.\n\n"
-    "Run it where 'strew serve' runs, or the first node of a fleet without one. In a locked fleet, "
-    "all nodes reject its certificate within seconds. It first lists what is evicted with it: a "
+    "All nodes reject its certificate within seconds. It first lists what is evicted with it: a "
     "machine's join token, the tokens that an admin token has made, or the machines that a join "
-    "token has let in. Those machines need --force or --alone. In another "
-    "fleet, every machine with the fleet key is a member: use 'strew lock' first, or replace the "
-    "key (--new-key), after which all other machines have to join again.",
+    "token has let in. Those machines need --force or --alone.",
 )
-
-AGAIN_WITHIN_S: Final = 60.0
-"""Time for the process to restart; it first hands over chunks, for at most 15 s."""
-
-LOOK_EVERY_S: Final = 0.25
-
-TOKEN_LIFE_S: Final = 7 * 86_400.0
-"""Lifetime of the join tokens: the longest allowed, for machines that are offline now."""
-
-TOKENS_MADE_MAX: Final = 500
-"""Join tokens created at once; larger fleets can distribute files in other ways."""
-
-_NOT_LOCKED: Final = "this fleet is not locked: every holder of the fleet key is a member"
-_LOCK: Final = "use 'strew lock' first"
 
 _PEER = re.compile(r"[0-9a-f]{16}([0-9a-f]{16})?", re.ASCII)
 
@@ -96,13 +68,6 @@ async def evict(
             "Also evict the machines of a join token. With --off: take an id that is not listed.",
         ),
     ] = False,
-    new_key: Annotated[
-        bool,
-        flag(
-            "--new-key",
-            "Without a lock: replace the fleet key. All other machines have to join again.",
-        ),
-    ] = False,
     where: TokenFlags = TokenFlags(),
     data: DataFlags = DataFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -114,103 +79,53 @@ async def evict(
     settings, admin = found.settings, admin_token(found)
     address = settings.at[0]
     async with connected_by_token(settings, address, admin) as client:
-        is_locked = settings.profile == "strict" or (await client.state()).state == "locked"
-        if is_locked and settings.tls_cert is None:
+        if settings.tls_cert is None:
             named = await _find(client, node, out, is_user=user, is_off=off)
             if id_of(admin) in named.peers:
                 raise UsageError("that is the token of this command", hint="give another --token")
-            await _evict_peers(client, node, named, choice, out)
-            return
-        if (alone or dry_run) and not is_locked:
-            raise UsageError(
-                f"{_NOT_LOCKED}, so an eviction revokes all tokens and disconnects all machines",
-                hint=_LOCK,
-            )
-        if user and not is_locked:
-            raise UsageError(_NOT_LOCKED, hint="for a token, use 'strew token revoke'")
-        if not (is_locked or is_local(address)):
-            raise UsageError(_NOT_LOCKED, hint=f"{_LOCK}, or run this command at {address}")
-        nodes = await client.nodes(deployments=True)  # with host names
-        target = _target_of(settings, node, nodes, is_user=user)
-        if not (target.ids or off or user):
-            raise _not_connected(node, nodes, is_locked=is_locked)
-        if is_locked:
-            await _evict_peers(client, node, _Named([target.certified]), choice, out)
-            return
-        before = _key_to_replace(settings, address).fingerprint()
-        if not new_key:
-            raise UsageError(
-                "this fleet is not locked, so this replaces the fleet key: all machines are "
-                "disconnected, and those that stay have to join again",
-                hint=f"{_LOCK}, which interrupts nobody, or confirm with --new-key; if the machine "
-                "is only retired, use 'strew forget'",
-            )
-        report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))
-    staying = [other for other in nodes if other.id not in (*target.ids, report.node)]
-    await _let_in_again(found, admin, staying, report, out)
+        else:
+            nodes = await client.nodes(deployments=True)  # with host names
+            peer = _holder_of(settings, node, nodes, is_user=user)
+            if not (off or user or any(report.id == peer for report in nodes)):
+                raise _not_connected(node, nodes)
+            named = _Named([peer])
+        await _evict_peers(client, node, named, choice, out)
 
 
-def _not_connected(text: str, nodes: Sequence[NodeReport], *, is_locked: bool) -> NotFoundError:
-    """The error for a text that names no connected machine, in a fleet without enrolled ones."""
+def _not_connected(text: str, nodes: Sequence[NodeReport]) -> NotFoundError:
+    """The error for a text that names no connected machine with a hand-made certificate."""
     if claiming := [report for report in nodes if is_called(report, text)]:
         return NotFoundError(
             f"no connected machine has a certificate for {quoted(text)}",
             hint=f"if you mean {label_of(claiming[0])}, give its address: a machine can claim any "
             "host name",
         )
-    laptop = "" if is_locked else f"; for one that is no node, {_LOCK}"
     return NotFoundError(
         f"no connected machine matches {quoted(text)}",
-        hint=f"'strew status' lists them; use --off for one that is offline{laptop}",
+        hint="'strew status' lists them; use --off for one that is offline",
     )
 
 
-def _key_to_replace(settings: Settings, address: Address) -> FleetKey:
-    """The fleet key that the process has made itself, which is in its data folder."""
-    try:
-        return fleet_key(settings, address)
-    except ConfigurationError:
-        raise ConfigurationError(
-            f"{address} was given its fleet key by a setting, which it cannot change",
-            hint=f"{_LOCK}, or put a new key there yourself, and on all machines: "
-            "'openssl rand -hex 32'",
-        ) from None
-
-
-class _Target(NamedTuple):
-    """The machine to evict: ids of connected nodes, and the peer id of the certificate (strict)."""
-
-    shown: str
-    ids: tuple[str, ...]
-    certified: str
-
-
-def _target_of(
-    settings: Settings, node: str, nodes: Sequence[NodeReport], *, is_user: bool
-) -> _Target:
-    """Find the machine that the argument names. Raises UsageError if it is ambiguous."""
+def _holder_of(settings: Settings, node: str, nodes: Sequence[NodeReport], *, is_user: bool) -> str:
+    """The peer id of the hand-made certificate that the argument names. Raises UsageError if it is
+    ambiguous."""
     ids = [
         report.id
         for report in nodes
         if node in (report.host, str(Address(report.host, report.port)), report.id)
     ]
-    if settings.profile != "strict":
-        # a machine chooses its host name, but here that only decides who gets no join token
-        ids = ids or [report.id for report in nodes if is_called(report, node)]
-        return _Target(node, tuple(ids), "")
     if len(ids) > 1:
         raise UsageError(
             f"{len(ids)} nodes are at {node}", hint=f"choose one of them: {', '.join(ids[:4])}"
         )
-    certified = ids[0] if ids else _certified(settings, node, is_user=is_user)
-    return _Target(node, tuple(report.id for report in nodes if report.id == certified), certified)
+    return ids[0] if ids else _certified(settings, node, is_user=is_user)
 
 
 def _certified(settings: Settings, name: str, *, is_user: bool) -> str:
     """The peer id of the certificate that the fleet's CA issued for this name."""
     if _PEER.fullmatch(name):
         return name
-    assert settings.tls_ca is not None, "profile strict has one"
+    assert settings.tls_ca is not None
     raw = public_bytes(settings.tls_ca, "give --tls-ca")
     peers = [
         peer_of(certificate, name, is_user=is_user)
@@ -392,7 +307,7 @@ async def _print_what_remains(
             "renew this one"
         )
     if not last.turns:
-        out.note("it still knows the fleet key, with which it can read and forge UDP messages")
+        out.note("it still knows the key of UDP messages, and can read and forge them")
     out.note("if it had other tokens, evict or revoke them too: 'strew access' lists them")
     out.result(
         profile="strict",
@@ -403,80 +318,3 @@ async def _print_what_remains(
         machines=[machine.id for machine in machines],
         kept=[token.id for token in kept],
     )
-
-
-# --- profile lab ----------------------------------------------------------------------------------
-
-
-async def _let_in_again(
-    found: Configuration,
-    admin: str,
-    staying: Sequence[NodeReport],
-    report: EvictionReport,
-    out: Output,
-) -> None:
-    """After the fleet key was replaced, make a join token for each machine that stays, and print
-    the remaining steps."""
-    settings, address = found.settings, found.settings.at[0]
-    tokens = await _tokens_after(found, admin, len(staying[:TOKENS_MADE_MAX]))
-    made = {
-        str(Address(other.host, other.port)): token
-        for other, token in zip(staying, tokens, strict=False)
-    }
-    ended = report.tokens - (settings.token is None)  # the admin token is replaced automatically
-    _print_steps(address, report.key_file, made, ended, out)
-    if len(made) < len(staying):
-        out.warn(f"{len(staying) - len(made)} more machines need a token, but the limit is reached")
-    out.result(profile="lab", fleet_key=report.fleet_key, tokens_ended=ended, join_tokens=made)
-
-
-async def _tokens_after(found: Configuration, before: str, count: int) -> list[str]:
-    """Wait until the process has restarted with a new admin token, which replaces the one `before`,
-    then create `count` join tokens, or as many as it accepts. Raises UnavailableError if it does
-    not restart in time."""
-    again = replace(found.settings, token=None)
-    found = dataclasses.replace(found, settings=again)
-    try:
-        async with asyncio.timeout(AGAIN_WITHIN_S):
-            while (admin := admin_token(found)) == before or not await _answers(again, admin):
-                await asyncio.sleep(LOOK_EVERY_S)
-    except TimeoutError:
-        raise UnavailableError(
-            f"the key was replaced, but the process at {again.at[0]} has not restarted",
-            hint="start it; then create tokens to join: strew token new --role join --for 7d",
-        ) from None
-    made: list[str] = []
-    async with connected_by_token(again, again.at[0], admin) as client:
-        with contextlib.suppress(DeniedError):
-            while len(made) < count:
-                made.append((await client.make("join", "", TOKEN_LIFE_S)).token)
-    return made
-
-
-async def _answers(settings: Settings, token: str) -> bool:
-    async with connected_by_token(settings, settings.at[0], token) as client:
-        try:
-            await client.tokens()
-        except StrewError:
-            return False
-    return True
-
-
-def _print_steps(address: Address, key: str, made: dict[str, str], ended: int, out: Output) -> None:
-    """Print the remaining steps."""
-    out.line(f"{address} uses a new fleet key: all other machines are disconnected")
-    out.line()
-    out.line(
-        "  1. Let the other machines join again. Check that you know each of them: anyone who had"
-    )
-    out.line("     the old key could have added others. Restart strew on each of them, either")
-    out.line("     - with its token below in STREW_JOIN_TOKEN, and without the old key, or")
-    out.line(f"     - with the new key, if it reads the key from a file: copy {key}")
-    for line in table([("MACHINE", "TOKEN (VALID ONCE, FOR 7 DAYS)"), *made.items()]):
-        out.line(f"       {line}")
-    out.line("  2. For machines that are offline now: strew token new --role join --for 7d")
-    out.line("  3. Check audit.log for what was published with the old key, and push it again.")
-    if ended:
-        out.line(
-            f"  4. Create {ended} tokens again: they were revoked, as they were sent unencrypted."
-        )

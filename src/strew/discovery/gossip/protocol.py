@@ -216,6 +216,8 @@ Message = Ping | PingRequest | Ack | Nack | Tidings
 Sums = Annotated[tuple[int, ...], msgspec.Meta(min_length=BUCKETS, max_length=BUCKETS)]
 Digests = Annotated[dict[int, bytes], msgspec.Meta(max_length=BUCKETS)]
 """The digests of all entries, for each bucket that differs."""
+ReadersVersion = Annotated[str, msgspec.Meta(max_length=16)]
+"""The version of the sender's shared key and read tokens (strew.agent.fleet.known_tokens)."""
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -225,6 +227,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     members: Sums
     names: Sums
     holdings: Sums
+    readers: ReadersVersion = ""
 
 
 class Differences(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -236,6 +239,7 @@ class Differences(msgspec.Struct, frozen=True, array_like=True, tag=2):
     names: Digests
     holdings: Digests
     seen: HostText = ""
+    readers: ReadersVersion = ""
 
     @property
     def none(self) -> bool:

@@ -5,12 +5,12 @@
 AES-256-GCM must never use a nonce twice with one key (NIST SP 800-38D), and the processes of a
 fleet cannot agree on nonces. So each has its own key: it draws 16 random bytes at its start, its
 *sender* id, and encrypts with proof("datagram", sender). Its nonce is a counter. Receivers derive
-the same key from the fleet key and the sender id in the datagram. Two processes get the same sender
-id with a probability of 2^-32 after 2^48 starts, which is the limit for repeated nonces in SP
-800-38D, section 8.3.
+the same key from the shared key and the sender id in the datagram. Two processes get the same
+sender id with a probability of 2^-32 after 2^48 starts, which is the limit for repeated nonces in
+SP 800-38D, section 8.3.
 
-In a locked fleet another key takes the place of the fleet key, and rotates at each eviction
-(strew.agent.trust.key_rotation). For some seconds, datagrams are then tried with several keys.
+The shared key rotates at each eviction (strew.agent.trust.key_rotation). For some seconds,
+datagrams are then tried with several keys. A process without a key sends and accepts none.
 
 The header is authenticated as associated data, so a gossip message cannot be replayed as one of the
 distributed hash table.
@@ -148,12 +148,20 @@ class DatagramCipher:
     Create one for each process. A copy would reuse nonces.
     """
 
-    def __init__(self, key: FleetKey) -> None:
-        self._accepted = [_Accepted(key, BoundedMap(SENDERS_MAX))]
+    def __init__(self, key: FleetKey | None = None) -> None:
+        self._accepted: list[_Accepted] = []
         """The keys of the fleet, newest first."""
         self._own = secrets.token_bytes(SENDER_BYTES)
-        self._cipher = AESGCM(_key_of(key, self._own))
+        self._cipher: AESGCM | None = None
         self._counter = 0
+        if key is not None:
+            self.accept(key)
+            self.send_with(key)
+
+    @property
+    def has_key(self) -> bool:
+        """Whether datagrams can be encrypted."""
+        return self._cipher is not None
 
     def accept(self, key: FleetKey) -> None:
         """Also open datagrams that have this new key."""
@@ -174,6 +182,7 @@ class DatagramCipher:
     def encrypt(self, label: int, message: bytes) -> bytes:
         """Encrypt a message of at most `MESSAGE_BYTES_MAX`."""
         assert len(message) <= MESSAGE_BYTES_MAX, f"a message of {len(message)} bytes"
+        assert self._cipher is not None
         counter = self._counter
         self._counter = counter + 1
         header = _HEADER.pack(label, self._own, counter)

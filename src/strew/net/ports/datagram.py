@@ -7,7 +7,7 @@ messages are bencoded dictionaries (BEP 3), which all begin with a `d`.
 Anyone can send to a UDP port, with a forged source address. So datagrams are limited, and the
 cheapest check comes first:
 
-* Datagrams without proof of the fleet key, which includes plain ones, are counted by host. A host
+* Datagrams without proof of the shared key, which includes plain ones, are counted by host. A host
   that sends more than `STRANGER_PER_S` is blocked for `SILENCE_S`; its datagrams are not even
   decrypted.
 * Datagrams of known senders have a rate limit for each sender. They are accepted from blocked hosts
@@ -45,8 +45,8 @@ from strew.protocol.messages import Datagram, DatagramReceived
 from strew.protocol_number import PROTOCOL
 
 STRANGER_PER_S = 50
-"""Rate limit and burst for datagrams of one host without proof of the fleet key, per second. Lower:
-a busy node of an open hash table is blocked; higher: a flood costs more before it is blocked."""
+"""Rate limit and burst for datagrams of one host without proof of the key, per second. Lower: a
+busy node of an open hash table is blocked; higher: a flood costs more before it is blocked."""
 
 SILENCE_S = 300.0
 """How long a host above that limit is blocked, like `dht_block_timeout` of libtorrent. Lower: a
@@ -100,7 +100,7 @@ class Kind(Struct, Generic[M], frozen=True):
 
 
 class UnprovenHost:
-    """A host that sent datagrams without proof of the fleet key."""
+    """A host that sent datagrams without proof of the shared key."""
 
     __slots__ = ("blocked_until_s", "rate_limit")
 
@@ -110,7 +110,7 @@ class UnprovenHost:
 
 
 class UnprovenHosts:
-    """Rate limits for hosts that send datagrams without proof of the fleet key."""
+    """Rate limits for hosts that send datagrams without proof of the shared key."""
 
     def __init__(self) -> None:
         self._sources: BoundedMap[str, UnprovenHost] = BoundedMap(SOURCES_MAX)
@@ -140,11 +140,12 @@ class UnprovenHosts:
 
 
 class DatagramPort:
-    """The UDP socket. `received` is called with each message, and must not raise."""
+    """The UDP socket. `received` is called with each message, and must not raise. Without a
+    `key`, only plain kinds pass until the `cipher` gets one."""
 
     def __init__(
         self,
-        key: FleetKey,
+        key: FleetKey | None,
         kinds: Sequence[Kind[Any]],
         received: Callable[[DatagramReceived], None],
         clock: Callable[[], float],
@@ -196,6 +197,8 @@ class DatagramPort:
         kind = self._kind_of[type(message)]
         data = kind.encode(message)
         if kind.label != Label.PLAIN:
+            if not self.cipher.has_key:
+                return
             data = self.cipher.encrypt(kind.label, data)
         assert len(data) <= DATAGRAM_BYTES_MAX, f"{len(data)} bytes of {type(message).__name__}"
         address = (V4_MAPPED + host if self._is_mapped and ":" not in host else host, port)

@@ -1,4 +1,4 @@
-"""Evictions: excluding a peer from a fleet of profile strict by rejecting its certificates.
+"""Evictions: excluding a peer from a fleet by rejecting its certificates.
 
 An eviction is a signed record (strew.protocol.records). It applies to certificates issued up to its
 time. A peer with a newer certificate is accepted again, and after the old ones have expired the
@@ -19,7 +19,7 @@ from cryptography import x509
 
 from strew.errors import DeniedError
 from strew.security.certificates.authority import is_issued_by
-from strew.security.certificates.identity import Certified, Enrolment
+from strew.security.certificates.identity import NODE_DIGITS, Certified, Enrolment
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 CLOCKS_DIFFER_S = 10.0
@@ -74,6 +74,19 @@ class Evictions:
     def has(self, peer: str) -> bool:
         """Whether a peer was ever evicted."""
         return peer in self._until_s
+
+    def ended_s(self, holder: str) -> float:
+        """When a peer was last evicted or a token revoked; 0 if never."""
+        return max(self._until_s.get(holder, 0.0), self._ended_s.get(holder, 0.0))
+
+    def machines(self) -> list[str]:
+        """The ids of the evicted machines."""
+        return [peer for peer in self._until_s if len(peer) == NODE_DIGITS]
+
+    @property
+    def ended_count(self) -> int:
+        """How many credentials have ended."""
+        return len(self._ended_s)
 
     def has_ended(self, token_id: str) -> bool:
         """Whether a token is revoked; without an id, whether the fleet is locked."""
