@@ -5,6 +5,7 @@
     files       steps for its small files
     contents    steps for artifacts, mirrored contents and imports
     postgres    the numbered steps of the trackers' PostgreSQL database
+    access      what a process does at its first start in a fleet that was not locked
 
 To change a format, add a step at the end of its list, and raise the number that the list names. A
 released step never changes what it does. It names files and fields by their own text, because the

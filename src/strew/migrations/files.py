@@ -25,6 +25,8 @@ _ONCE_OPEN = (
 )
 """Files that the first releases created with the default umask. Others may belong to the user."""
 
+UNLOCKED = "unlocked.json"
+
 _LOCKED_TOKENS = re.compile(rb'"version"\s*:\s*4\b')
 
 
@@ -65,6 +67,17 @@ def give_tokens_their_owner(folder: Path) -> None:
             is_delegated = token.get("expires_s") or token.get("made_by")
             if is_alone and token.get("role") == "admin" and not is_delegated:
                 token.setdefault("owner", owner)
+
+
+def mark_unlocked(folder: Path) -> None:
+    """Leave UNLOCKED in the folder of a fleet that was not locked, with the names that it had
+    accepted from any member; see strew.migrations.access. Nothing reads `fleet.state` any more. It
+    says `locked` from now on, so that a restored database does not bring the mark back."""
+    if _content(state := folder / "fleet.state").strip() == b"encrypted":
+        has_keys = b'"key"' in _content(folder / "trust.json")
+        names = b"" if has_keys else _content(folder / "names.json")
+        write_whole(folder / UNLOCKED, names or b"[]")
+        write_whole(state, b"locked\n")
 
 
 def complete_followers(folder: Path) -> None:

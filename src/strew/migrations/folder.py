@@ -20,6 +20,7 @@ STEPS: Final[dict[int, Callable[[Path], None]]] = {
     10: contents.record_interrupted_swaps,
     11: contents.move_doors_into_cache,
     12: contents.delete_imports,
+    13: files.mark_unlocked,
 }
 """Each step by the format that it leaves. The last is strew.store.system.folder_format.FORMAT."""
 

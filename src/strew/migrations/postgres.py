@@ -4,15 +4,15 @@ Format 1 is that of all releases up to 0.3.0. Format 2 has the same tables: 0.2.
 while the tokens had fields that the releases before them would have dropped.
 
 Those releases read the number only at their start. So one that is still connected goes on, with the
-same names and revocations as the others, and is refused at its next start. Format 3 leaves the
-tables as it needs them. Later trackers look at the number every few seconds.
+same names and revocations as the others, and is refused at its next start. Formats 3 and 4 leave
+the tables as it needs them. Later trackers look at the number every few seconds.
 """
 
 from collections.abc import Callable
 from typing import Any, Final
 
 from strew.logs import Logger
-from strew.migrations.files import says_locked
+from strew.migrations.files import UNLOCKED, says_locked
 
 Cursor = Any
 """A psycopg.Cursor."""
@@ -34,9 +34,19 @@ def _save_lock(cursor: Cursor) -> None:
         )
 
 
+def _mark_unlocked(cursor: Cursor) -> None:
+    """Add the row UNLOCKED if the fleet has no lock; see strew.migrations.access."""
+    cursor.execute(
+        "INSERT INTO strew.files SELECT %s, '' WHERE NOT EXISTS"
+        " (SELECT FROM strew.files WHERE name = 'fleet.state') ON CONFLICT DO NOTHING",
+        (UNLOCKED,),
+    )
+
+
 STEPS: Final[dict[int, Callable[[Cursor], None]]] = {
     2: _keep_tables,
     3: _save_lock,
+    4: _mark_unlocked,
 }
 """Each step by the format that it leaves. The last is strew.tracker.postgres.database.FORMAT."""
 

@@ -365,7 +365,7 @@ class JoinedNames(NameIndex):
             self._read[source] = source.revision
             for record in source.records():
                 known = newest.get(record.reference)
-                if known is None or rank(known) < rank(record):
+                if known is None or _weight(known) < _weight(record):
                     newest[record.reference] = record
         if newest:
             self.load(newest.values())
@@ -374,12 +374,17 @@ class JoinedNames(NameIndex):
         newest: Publication | None = None
         for source in self._read:
             record = source.get(reference)
-            if newest is None or (record is not None and rank(record) > rank(newest)):
+            if newest is None or (record is not None and _weight(record) > _weight(newest)):
                 newest = record
         if newest is None:
             self.remove(reference)
         elif newest is not self.get(reference):
             self.put_at(newest, newest.version)
+
+
+def _weight(record: Publication) -> tuple[int, ArtifactId, int]:
+    """The rank of a record. Of two equal ones, that which was countersigned counts."""
+    return record.version, record.artifact, len(record.signatures)
 
 
 def _name_of(record: Publication) -> str:

@@ -11,7 +11,7 @@ from typing import Final
 from strew.errors import DiskError
 from strew.store.system.posix import write_whole
 
-FORMAT: Final = 12
+FORMAT: Final = 13
 """The number of the last step in strew.migrations.folder."""
 
 FIRST_FORMAT: Final = 1

@@ -30,7 +30,7 @@ Cursor = Any
 Work = Generator[Any, Any, Any]
 """What psycopg does on a connection: gives what it waits for, and takes whether that is ready."""
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 """The format of the tables and their rows: the last step in strew.migrations.postgres."""
 
 CHANNEL: Final = "strew"
