@@ -5,9 +5,14 @@ take as long as most commands (tests/cli/test_start.py)."""
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -16,21 +21,25 @@ import aiohttp
 import msgspec
 
 from strew import clocks
-from strew.api.client.client import FleetTls, NodeClient
+from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice
-from strew.api.client.negotiating import Negotiator
-from strew.client.keyring import publishers_here, tls_for
+from strew.api.client.negotiating import Negotiator, Unverified
+from strew.client.keyring import (
+    authorities_in,
+    counting_key,
+    folders_of_fleet,
+    is_hand_made,
+    tls_for,
+)
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
-from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, IntegrityError, StrewError, UsageError
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
-from strew.security.certificates.keyring import Keyring
+from strew.security.trust.anchors import EVERY_NAME
 from strew.settings.config import Configuration
 from strew.settings.settings import TRACKER_PORT, Settings
 from strew.tasks import in_thread
@@ -38,7 +47,6 @@ from strew.tasks import in_thread
 if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
-    from strew.api.client.connection import ClientTls
     from strew.client.output.listener import Listener
 
 Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -68,30 +76,19 @@ async def connected(
     settings: Settings,
     reference: Reference | None = None,
     *,
-    by_token: bool = False,
     waits: Patience | None = None,
-    has_tls: bool = True,
+    tls: Negotiator | None = None,
 ) -> AsyncIterator[NodeClient]:
-    """A client for the process that knows `reference`, with the access token of --token if given.
-    Of several the first that answers, and another one if it dies. Raises ConfigurationError if
-    there is neither a fleet key nor a token; `by_token` leaves out the key.
+    """A client for the process that knows `reference`. Of several the first that answers, and
+    another one if it dies. Its credential is that of strew.client.keyring, unless `tls` has one.
+    Raises ConfigurationError if there is none.
 
-    A command that `waits` begins only when a tracker has answered. Every fleet `has_tls`, except
-    that of a ticket with --no-tls."""
+    A command that `waits` begins only when a tracker has answered."""
     addresses = trackers_of(settings, reference)
-    key = None if by_token else key_unless_token(settings, *addresses)
-    tls = _tls(settings, key, settings.token or "", *addresses) if has_tls else None
+    tls = tls or tls_for(settings, *addresses)
     async with _session() as session:
-        clients = [
-            NodeClient(
-                session,
-                address,
-                key,
-                settings.token or "",
-                tls=tls,
-            )
-            for address in addresses
-        ]
+        token = settings.token or ""
+        clients = [NodeClient(session, address, token, tls=tls) for address in addresses]
         trackers, is_one = TrackerChoice(clients), len(clients) == 1
         greet = partial(_greet, clients[0]) if is_one else trackers.choose
         if waits is not None and any(map(may_restart, addresses)):
@@ -125,11 +122,9 @@ async def at_one(found: Configuration) -> Configuration:
     settings = found.settings
     if len(settings.at) == 1:
         return found
-    tls = _tls(settings, None, "") if settings.tls_cert is not None else None
+    tls = tls_for(settings) if is_hand_made(settings) else Unverified()
     async with _session() as session:
-        trackers = TrackerChoice(
-            [NodeClient(session, address, None, tls=tls) for address in settings.at]
-        )
+        trackers = TrackerChoice([NodeClient(session, address, tls=tls) for address in settings.at])
         await trackers.choose()
     first = (trackers.present.address,)
     return replace(found, settings=msgspec.structs.replace(settings, at=first))
@@ -137,55 +132,20 @@ async def at_one(found: Configuration) -> Configuration:
 
 @asynccontextmanager
 async def connected_to(
-    settings: Settings,
-    address: Address,
-    key: FleetKey | None,
-    token: str = "",
-    *,
-    large: bool = False,
-    borrows: bool = True,
+    settings: Settings, address: Address, *, large: bool = False
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
-    whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
-    missing. Unless it `borrows` the certificate of a process on this machine, it shows only the
-    key. Without a `key` it shows the token of the settings."""
-    if key is None:
-        token = token or settings.token or ""
-    security: FleetTls | None = Negotiator(Keyring(key))
-    if borrows:
-        shown = token or settings.token or ""
-        security = tls_for(settings, key, shown, address, are_trackers=False)
+    whether full-size packets pass. Raises ConfigurationError if there is no credential."""
+    tls = tls_for(settings, *dict.fromkeys((address, *settings.at)))
     async with _session(large=large) as session:
-        yield NodeClient(
-            session,
-            address,
-            key,
-            token,
-            tls=security.for_named if security is not None else None,
-        )
+        yield NodeClient(session, address, settings.token or "", tls=tls)
 
 
-@asynccontextmanager
-async def connected_by_token(
-    settings: Settings, address: Address, token: str = ""
-) -> AsyncIterator[NodeClient]:
-    """A client for the process at `address` that authenticates with a token, or joins with one."""
-    key = _known_key(settings, address) if token else None
-    async with _session() as session:
-        yield NodeClient(
-            session,
-            address,
-            None,
-            token,
-            tls=_tls(settings, key, token, address),
-        )
-
-
-def _known_key(settings: Settings, address: Address) -> FleetKey | None:
-    try:
-        return fleet_key(settings, address)
-    except ConfigurationError:
-        return None
+def connected_by_token(
+    settings: Settings, address: Address, token: str
+) -> AbstractAsyncContextManager[NodeClient]:
+    """A client for the process at `address`, with this token in place of that of the settings."""
+    return connected_to(msgspec.structs.replace(settings, token=token), address)
 
 
 def _session(*, large: bool = False) -> aiohttp.ClientSession:
@@ -193,13 +153,6 @@ def _session(*, large: bool = False) -> aiohttp.ClientSession:
     where large packets are lost (VPNs)."""
     connector = aiohttp.TCPConnector(socket_factory=None if large else small_socket)
     return aiohttp.ClientSession(connector=connector)
-
-
-def _tls(
-    settings: Settings, key: FleetKey | None, token: str, *addresses: Address
-) -> ClientTls | Negotiator | None:
-    security = tls_for(settings, key, token, *addresses)
-    return security.for_named if security is not None else None
 
 
 async def resolve(client: NodeClient, reference: Reference) -> Found:
@@ -214,27 +167,23 @@ async def resolve(client: NodeClient, reference: Reference) -> Found:
     return Found(reference, "", None)
 
 
-async def resolve_trusted(
-    client: NodeClient, name: Name, settings: Settings, key: FleetKey | None
-) -> Found:
+async def resolve_trusted(client: NodeClient, name: Name, settings: Settings) -> Found:
     """`resolve` for a download, with the publishers that the settings trust. Raises UsageError for
     the name of a container image."""
     found = await resolve(client, name)
     assert found.publication is not None
     if not found.publication.name:
         raise UsageError(f"{name} is a container image", hint="pull it with a container runtime")
-    await require_trusted(found.publication, settings, key)
+    await require_trusted(found.publication, settings)
     return found
 
 
-async def require_trusted(
-    publication: Publication, settings: Settings, key: FleetKey | None
-) -> None:
+async def require_trusted(publication: Publication, settings: Settings) -> None:
     """Accept a name, and reject its older versions from then on. Raises IntegrityError if its
     signature is not trusted."""
 
     def require() -> None:
-        with open_trust(settings, key) as trusting:
+        with open_trust(settings) as trusting:
             if trusting is not None:
                 trusting.require(publication, clocks.unix_s())
 
@@ -261,51 +210,59 @@ def warn_of_node_certificate(agent: Process, out: Listener) -> None:
 
 
 @contextmanager
-def open_trust(settings: Settings, key: FleetKey | None) -> Iterator[Trusting | None]:
-    """The trusted publishers of a command. The signatures of members cannot be checked without the
-    fleet key, so then it is None unless the settings name a trusted key."""
-    with _open_trust(settings, key or _nobodys_key()) as trusting:
-        yield trusting if key is not None or trusting.trust.anchors else None
-
-
-def _nobodys_key() -> FleetKey:
-    return FleetKey(secrets.token_bytes(SECRET_BYTES))
-
-
-@contextmanager
-def _open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
-    """The trusted publishers of a command, with minimum versions kept in its state folder."""
+def open_trust(settings: Settings) -> Iterator[Trusting | None]:
+    """The trusted publishers of a command, with minimum versions kept in its state folder. None for
+    a command that has only a token or a hand-made certificate, and so knows no signing key."""
     from strew.agent.trust.trusting import open_trusting, trusting_of
     from strew.client.machine.state_folder import state_folder
     from strew.security.signed_records import copied_floors, copy_floors
 
-    data, state = settings.data, state_folder(settings.data)
+    data, state, settings = settings.data, state_folder(settings.data), _with_counting_key(settings)
     with (
-        open_trusting(settings, key, state) if state else nullcontext(trusting_of(settings, key))
+        open_trusting(settings, state) if state else nullcontext(trusting_of(settings))
     ) as trusting:
-        _trust_as_this_machine(trusting, key)
-        if data is None or state == data:
+        knows_keys = _trust_as_this_machine(trusting, settings)
+        if not knows_keys and (settings.token or is_hand_made(settings)):
+            yield None
+        elif data is None or state == data:
             yield trusting
-            return
-        trusting.trust.recall(copied_floors(data))
-        yield trusting
-        if trusting.records is not None:
-            copy_floors(data, trusting.records.floors())
+        else:
+            trusting.trust.recall(copied_floors(data))
+            yield trusting
+            if trusting.records is not None:
+                copy_floors(data, trusting.records.floors())
 
 
-def display_trust(settings: Settings, key: FleetKey | None) -> Trusting:
-    """The trusted publishers of a command that only displays signatures. In profile strict, there
-    need be none."""
+def display_trust(settings: Settings) -> Trusting:
+    """The trusted publishers of a command that only displays signatures. There need be none."""
     from strew.agent.trust.trusting import trusting_of
 
-    key = key or _nobodys_key()
-    trusting = trusting_of(msgspec.structs.replace(settings, profile="lab"), key)
-    _trust_as_this_machine(trusting, key)
+    trusting = trusting_of(_with_counting_key(settings))
+    _trust_as_this_machine(trusting, settings)
     return trusting
 
 
-def _trust_as_this_machine(trusting: Trusting, key: FleetKey) -> None:
-    """Let a command without trusted keys of its own trust those of its fleet's processes here."""
-    if not (trust := trusting.trust).anchors:
-        trust.own += tuple(publishers_here(key))
-        trust.change((), trust.revoked)
+def _with_counting_key(settings: Settings) -> Settings:
+    return settings if counting_key(settings) else msgspec.structs.replace(settings, fleet_key=None)
+
+
+def _trust_as_this_machine(trusting: Trusting, settings: Settings) -> bool:
+    """Let a command without trusted keys of its own trust those of its fleet's processes here.
+    Returns whether it knows of any key, also of a revoked one."""
+    from strew.security.certificates.authority import signer_in
+    from strew.security.key_files import own_public_key
+    from strew.security.trust_file import TrustFile
+
+    if (trust := trusting.trust).anchors:
+        return True
+    knows_keys = settings.fleet_key is not None
+    for folder in folders_of_fleet(settings):
+        with suppress(ConfigurationError):  # a damaged folder, which its process reports
+            policy = TrustFile(folder).read()
+            keys = [each.key for each in policy.anchors if each.pattern == EVERY_NAME]
+            keys += filter(None, map(signer_in, authorities_in(folder)[:1]))
+            keys += filter(None, [own_public_key(folder, None)])
+            trust.own += tuple(key for key in keys if key.id not in policy.revoked)
+            knows_keys |= bool(keys)
+    trust.change((), trust.revoked)
+    return knows_keys

@@ -1,7 +1,12 @@
-"""The TLS of a command: what it verifies others with, and its certificate in a locked fleet.
+"""The credential of a command. `keyring_for` takes the first of these that is there:
 
-That is the certificate of a process on this machine, if the command can read its data folder.
-Otherwise the tracker issues one for the command's token.
+1. Hand-made certificates. A token is shown beside them.
+2. A token. It is never replaced by anything else, so its scope and its revocation always hold.
+3. The operator's fleet key, from which the command makes a certificate in memory.
+4. The certificate of a process on this machine whose data folder the command can read.
+
+If the fleet does not know 3 or 4, the next is tried. No certificate is shown to a process that its
+authority does not verify, so a process of another fleet on this machine does no harm.
 """
 
 from __future__ import annotations
@@ -9,42 +14,44 @@ from __future__ import annotations
 import math
 import os
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import aiohttp
 
 from strew import clocks
-from strew.agent.trust.profile import hand_made_for
-from strew.api.client.client import FleetTls, HandMadeTls, NodeClient
+from strew.api.client.client import NodeClient
 from strew.api.client.failover import FailoverClient, TrackerChoice
-from strew.api.client.negotiating import Negotiator
+from strew.api.client.negotiating import Negotiator, Unverified, named_with
 from strew.client.machine.data_folders import (
+    default_folders,
     folders_joined_by,
     folders_listening_at,
     is_local,
+    is_loopback,
     listening_processes,
+    listens,
+    sudo_hint,
 )
-from strew.client.machine.key_lookup import KEY_FILE, read_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError, NotFoundError, UnavailableError
+from strew.errors import ConfigurationError, DeniedError, NotFoundError, UnavailableError
 from strew.fleet_key import FleetKey
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
 from strew.net.sockets.paths import small_socket
 from strew.security.access.tokens import id_of, pin_of
-from strew.security.certificates.files import write_private
-from strew.security.certificates.identity import Certified
+from strew.security.certificates.identity import USER_DIGITS, Certified
 from strew.security.certificates.keyring import Keyring
-from strew.security.certificates.own import has_enrolled
+from strew.security.certificates.own import files_in, has_enrolled
 from strew.security.certificates.pem import TlsBytes, TlsFiles
-from strew.security.certificates.refusals import lacks_certificate
-from strew.security.fleet_state import state_in
-from strew.security.trust.anchors import EVERY_NAME, PublicKey
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
-ID_FILE = "node.id"
-"""The file with a node's id. It is repeated from strew.agent.data_folder, which takes long to
-import."""
+if TYPE_CHECKING:
+    from cryptography import x509
+
+    from strew.security.trust.anchors import PublicKey
 
 REUSED_S = 30.0
 """How long commands use the certificate of a token without asking for a new one. It must be less
@@ -54,111 +61,210 @@ KEPT_S = 86_400.0
 """How long commands use the certificate of a token while no tracker answers. It lasts a week, or as
 long as the token."""
 
+ADMIN_FILE = "admin.token"
+"""Repeated from strew.security.vault, which takes long to import."""
 
-def tls_for(
-    settings: Settings,
-    key: FleetKey | None,
-    token: str,
-    *addresses: Address,
-    are_trackers: bool = True,
-) -> FleetTls | None:
-    """How a command connects to the fleet at these addresses. None if it has nothing to verify a
-    server with. Unless they `are_trackers`, the pin of the token holds only for those of --at, as
-    a node may not have enrolled. Raises ConfigurationError if hand-made certificates are not
-    valid."""
-    if (hand_made := hand_made_for(settings)) is not None:
-        return HandMadeTls(hand_made.keyring)
-    keyring = keyring_for(settings, key, token, *addresses)
-    checked = [address for address in addresses if not is_local(address)]
-    pinned = [address for address in checked if are_trackers or address in settings.at]
-    return (
-        Negotiator(keyring, addresses, checked, pinned)
-        if key is not None or keyring.pin or keyring.holder
-        else None
-    )
+MAKE_TOKEN = "make a token at the tracker with 'strew token new', and give it in STREW_TOKEN"
+
+_Source = FleetKey | Path
+"""Where a certificate comes from: a key, or the data folder of a process."""
+
+_accepted: BoundedMap[tuple[object, ...], _Source] = BoundedMap(64)
+"""By key and addresses: the source that has taken the place of the first one in this process."""
+
+_log = Logger(__name__)
 
 
-def keyring_for(
-    settings: Settings, key: FleetKey | None, token: str, *addresses: Address
-) -> Keyring:
-    """The keyring of a command. A command that has once met the lock takes no derived certificate
-    any more."""
-    is_locked, pin = settings.profile == "strict", pin_of(token)
-    folder = _enrolled_folder(settings, key, addresses) if key is not None or is_locked else None
-    if folder is not None:
-        state = "locked" if is_locked else state_in(folder)
-        own = partial(_of_machine, folder)
-        holder = Certified((folder / ID_FILE).read_text().strip())
-        return Keyring(
-            key,
-            "locked" if state == "locked" else "encrypted",
-            pin=b"" if state == "locked" else pin,
-            holder=holder,
-            certify=own,
-            recheck=partial(_of_machine, folder, asks=True),
-        )
-    if is_locked and not pin and settings.tls_cert is None:
-        raise lacks_certificate()
-    if not pin or settings.data is None:
-        return Keyring(key, "locked" if is_locked else "encrypted", pin=pin)
-    is_locked = is_locked or _file_of(settings.data, token).exists()
-    return Keyring(
-        key,
-        "locked" if is_locked else "encrypted",
-        pin=pin,
-        holder=Certified(id_of(token)),
-        certify=partial(_of_token, settings.data, token, addresses) if key is not None else None,
-        recheck=partial(_of_token, settings.data, token, addresses, reused_s=0.0),
-    )
+def tls_for(settings: Settings, *addresses: Address) -> Negotiator:
+    """How a command connects to the fleet at these addresses. Raises as `keyring_for`."""
+    keyring = keyring_for(settings, *addresses)
+    is_checked = bool(settings.token) or settings.fleet_key is None  # the key makes any certificate
+    checked = [address for address in addresses if is_checked and not is_local(address)]
+    return Negotiator(keyring, addresses, checked)
 
 
-def publishers_here(key: FleetKey) -> list[PublicKey]:
-    """The keys that the locked processes of this fleet on this machine trust for every name. A
-    fleet that has started locked signs with no other key that a command could know."""
-    from strew.security.key_files import PUBLISHER_FILE, read_signing_key
-    from strew.security.trust_file import TrustFile
+def keyring_for(settings: Settings, *addresses: Address) -> Keyring:
+    """The keyring of a command for the fleet at these addresses. It may get its certificate only in
+    `Keyring.certify`. Raises ConfigurationError if there is no credential, or if hand-made
+    certificates are not valid."""
+    if is_hand_made(settings):
+        from strew.agent.trust.hand_made import HandMade  # slow to load
 
-    keys: list[PublicKey] = []
-    for folder, _ in listening_processes():
-        with suppress(ConfigurationError):  # a damaged folder, perhaps of another fleet
-            if read_key(folder / KEY_FILE) == key and state_in(folder) == "locked":
-                policy, own = TrustFile(folder).read(), folder / PUBLISHER_FILE
-                found = [each.key for each in policy.anchors if each.pattern == EVERY_NAME]
-                found += [read_signing_key(own).public] if own.exists() else []
-                keys += [each for each in found if each.id not in policy.revoked]
-    return keys
+        return HandMade.from_settings(settings).keyring
+    if settings.token:
+        return _of_token(settings, settings.token, addresses)
+    if not (sources := _sources(settings, addresses)):
+        raise _no_credential(addresses)
+    choice = _Choice(settings, addresses, sources)
+    return Keyring(certify=choice.certificate, recheck=choice.recheck, fall_back=choice.next)
 
 
-def _enrolled_folder(
-    settings: Settings, key: FleetKey | None, addresses: tuple[Address, ...]
-) -> Path | None:
-    """The data folder of a process of this fleet that has a certificate."""
-    named = [folder for address in addresses for folder in folders_listening_at(address)[:1]]
-    named += [folder for address in addresses for folder in folders_joined_by(address)]
-    named += [settings.data] if settings.data is not None else []
-    for folder in (*named, *(folder for folder, _ in listening_processes())):
+def is_hand_made(settings: Settings) -> bool:
+    """Whether the settings name a hand-made certificate, or a part of one."""
+    return any((settings.tls_ca, settings.tls_cert, settings.tls_key))
+
+
+def _no_credential(addresses: tuple[Address, ...]) -> ConfigurationError:
+    named = ", ".join(map(str, addresses))
+    if all(map(is_loopback, addresses)) and not any(map(listens, addresses)):
+        hint = "start 'strew serve' first, or give the address of a running process"
+        return ConfigurationError(f"nothing runs at {named}", hint=sudo_hint() or hint)
+    return ConfigurationError(f"a token is needed for {named}", hint=sudo_hint() or MAKE_TOKEN)
+
+
+# --- a key, or a process on this machine ---------------------------------------------------------
+
+
+def _key_of(settings: Settings) -> FleetKey | None:
+    return FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None
+
+
+def _named_folders(settings: Settings, addresses: tuple[Address, ...]) -> list[Path]:
+    """The data folders of the processes that listen at these addresses or have joined them."""
+    folders = [folder for address in addresses for folder in folders_listening_at(address)]
+    folders += [folder for address in addresses for folder in folders_joined_by(address)]
+    return folders + ([settings.data] if settings.data is not None else [])
+
+
+def _sources(settings: Settings, addresses: tuple[Address, ...]) -> list[_Source]:
+    """Where a command without a token may get a certificate, the most likely source first."""
+    key, named = _key_of(settings), _named_folders(settings, addresses)
+    others = []
+    if key is not None or any(map(is_local, addresses)):
+        others = [*default_folders(), *(folder for folder, _ in listening_processes())]
+    folders = [each for each in dict.fromkeys((*named, *others)) if _has_certificate(each)]
+    sources: list[_Source] = list(folders)
+    if key is not None:
+        # a fleet that has a key is not reached with another key
+        folders = [each for each in folders if _signers(each)[:1] in ([], [None])]
+        is_ended = any(_signer_of(key) in _signers(each) for each in folders if each in named)
+        sources = [*folders, key] if is_ended else [key, *folders]
+    accepted = _accepted.get((key, addresses))
+    return sorted(sources, key=lambda source: source != accepted)
+
+
+def _has_certificate(folder: Path) -> bool:
+    return has_enrolled(folder) and os.access(files_in(folder).key, os.R_OK)
+
+
+class _Choice:
+    """The sources of a command's certificate, of which the first is in use."""
+
+    def __init__(
+        self, settings: Settings, addresses: tuple[Address, ...], sources: list[_Source]
+    ) -> None:
+        self._key, self._addresses, self._sources = _key_of(settings), addresses, sources
+
+    async def certificate(self, address: Address) -> TlsBytes | None:
+        """The certificate of the present source."""
+        source = self._sources[0]
+        if isinstance(source, FleetKey):
+            return _of_key(source)
+        if self._key is not None:
+            _warn_of_key(source)
         with suppress(ConfigurationError):
-            if has_enrolled(folder) and os.access(folder / ID_FILE, os.R_OK):
-                kept = read_key(folder / KEY_FILE)
-                if folder in named if None in (kept, key) else kept == key:
-                    return folder
-    return None
+            pem = files_in(source).read()
+            Keyring.check(pem)
+            return pem
+        return await _renewed(source, address)
+
+    async def next(self, address: Address) -> TlsBytes | None:
+        """Take the next source, as the fleet does not know the present one. Raises DeniedError if
+        there is none."""
+        if len(self._sources) == 1:
+            raise self._refusal(address)
+        del self._sources[0]
+        _accepted[self._key, self._addresses] = self._sources[0]
+        return await self.certificate(address)
+
+    async def recheck(self, address: Address) -> TlsBytes | None:
+        """A newer certificate, after a process has closed a connection. Raises DeniedError if the
+        machine was evicted, or the key has ended."""
+        source = self._sources[0]
+        if isinstance(source, Path):
+            return await _renewed(source, address)
+        async with _session() as session:
+            named = _parsed(await NodeClient(session, address, tls=Unverified()).authorities())
+        is_ended = _signer_of(source) in map(_signer_in, named[1:])
+        if is_ended and _signer_in(named[0]) != _signer_of(source):
+            return await self.next(address)
+        return None
+
+    def _refusal(self, address: Address) -> DeniedError:
+        if self._key is not None:
+            return DeniedError(
+                f"tracker {address} does not accept this fleet key: its fleet has another key, or "
+                "none",
+                hint=f"check the address and the key, or {MAKE_TOKEN}",
+            )
+        return DeniedError(
+            f"tracker {address} is of another fleet than the process in {str(self._sources[0])!r}",
+            hint=f"check the address, or {MAKE_TOKEN}",
+        )
 
 
-async def _of_machine(folder: Path, address: Address, *, asks: bool = False) -> TlsBytes | None:
-    """The certificate of a process on this machine. If the file has none that is valid, because
-    the disk is full or the process is stopped, or if it `asks`, the tracker renews it for this
-    command. Saving it is left to the process. Raises DeniedError if the machine was evicted."""
-    from strew.security.certificates.holding import HeldCertificate  # slow to load
+@lru_cache(maxsize=16)
+def _warn_of_key(folder: Path) -> None:
+    """Warn once that the certificate of a process is shown in place of a key."""
+    _log.warning(
+        "the fleet key does not count here, so the certificate of this machine is tried",
+        data=str(folder),
+        remedy="remove the key from the settings",
+    )
+
+
+@lru_cache(maxsize=16)
+def _of_key(key: FleetKey) -> TlsBytes:
+    from strew.security.certificates.authority import Authority  # slow to load
+
+    user = Certified(os.urandom(USER_DIGITS // 2).hex(), publishes=True)
+    return Authority.of_key(key).in_memory(user)
+
+
+async def _renewed(folder: Path, address: Address) -> TlsBytes | None:
+    """The certificate that an issuer now gives the process in a data folder, whose files are behind
+    if it is stopped or its disk is full. Saving it is left to the process. Raises DeniedError if
+    the machine was evicted."""
+    from strew.api.client.enrolling import renew, without_certificate  # slow to load
+    from strew.security.certificates.holding import HeldCertificate
 
     holding = HeldCertificate(folder)
-    if holding.has_key and (asks or not holding.is_valid()):
-        from strew.api.client.enrolling import renew, without_certificate
-
-        with suppress(NotFoundError):  # a node, which tells itself what is wrong with the file
+    if holding.has_key:
+        with suppress(NotFoundError):  # no issuer
             async with without_certificate(address) as client:
                 await renew(client, holding)
+    if holding.pem is None:
+        raise ConfigurationError(
+            f"the certificate in {str(folder)!r} is damaged",
+            hint=f"start the process of that folder, or {MAKE_TOKEN}",
+        )
     return holding.pem
+
+
+# --- a token -------------------------------------------------------------------------------------
+
+
+def _of_token(settings: Settings, token: str, addresses: tuple[Address, ...]) -> Keyring:
+    ask = partial(_user_certificate, settings, token, addresses)
+    return _verifying(
+        Keyring(pin=pin_of(token), certify=ask, recheck=partial(ask, reused_s=0.0)),
+        settings,
+        token,
+        addresses,
+    )
+
+
+def _verifying(
+    keyring: Keyring, settings: Settings, token: str, addresses: tuple[Address, ...]
+) -> Keyring:
+    """The keyring, with the authority of the process on this machine whose admin.token this is.
+    That spares the request for it."""
+    for folder in _named_folders(settings, addresses):
+        with suppress(OSError, ValueError):
+            if (folder / ADMIN_FILE).read_text().strip() == token:
+                keyring.trust(files_in(folder).ca.read_text())
+                break
+    return keyring
 
 
 def _file_of(data: Path, token: str) -> Path:
@@ -169,47 +275,159 @@ def _file_of(data: Path, token: str) -> Path:
     return (state_folder(data) or data) / "certificates" / f"{id_of(token)}.pem"
 
 
-async def _of_token(
-    data: Path,
+async def _user_certificate(
+    settings: Settings,
     token: str,
     trackers: tuple[Address, ...],
     address: Address,
     reused_s: float = REUSED_S,
-) -> TlsFiles:
-    """The certificate for a token, which the process at `address` wants. Raises StrewError."""
+) -> TlsFiles | TlsBytes | None:
+    """The certificate for a token, which the process at `address` wants; None if its role earns
+    none. Raises StrewError."""
     from strew.security.certificates.authority import new_key, request_of
+    from strew.security.certificates.files import write_private
 
-    path, age_s = _file_of(data, token), math.inf
-    with suppress(OSError):
-        age_s = clocks.unix_s() - path.stat().st_mtime
+    path, age_s = _file_of(settings.data, token) if settings.data else None, math.inf
+    saved = TlsFiles(path, path, path) if path is not None else None
+    if path is not None:
+        with suppress(OSError):
+            age_s = clocks.unix_s() - path.stat().st_mtime
     if 0 <= age_s < reused_s:
-        return TlsFiles(path, path, path)
-    keyring, key = Keyring(None, "locked", pin=pin_of(token)), new_key()
+        return saved
+    keyring, key = _verifying(Keyring(pin=pin_of(token)), settings, token, trackers), new_key()
     asked = sorted(trackers or (address,), key=lambda tracker: tracker != address)
-    connector = aiohttp.TCPConnector(socket_factory=small_socket)
-    async with aiohttp.ClientSession(connector=connector) as session:
-        tls = Negotiator(keyring, asked, asked)
-        clients = [NodeClient(session, tracker, None, token, tls=tls) for tracker in asked]
+    async with _session() as session:
+        tls = Negotiator(keyring, asked)
+        clients = [NodeClient(session, tracker, token, tls=tls) for tracker in asked]
         try:
             certificate = await _issued_by_any(clients, request_of(key))
         except (UnavailableError, NotFoundError):
             if 0 <= age_s < KEPT_S:
-                return TlsFiles(path, path, path)
+                return saved
             raise
-    await in_thread(write_private, path, key + certificate + keyring.authority.encode())
-    return TlsFiles(path, path, path)
+    if certificate is None:
+        return None
+    authority = keyring.authority.encode()
+    if path is not None:
+        await in_thread(write_private, path, key + certificate + authority)
+    return TlsBytes(authority, certificate, key)
 
 
-async def _issued_by_any(clients: list[NodeClient], request: bytes) -> bytes:
-    """The certificate from the first of these trackers that answers and has the authority. Raises
-    NotFoundError if only trackers without it answer, and any other StrewError."""
-    if len(clients) == 1:
-        return await clients[0].user_certificate(request)
+async def _issued_by_any(clients: list[NodeClient], request: bytes) -> bytes | None:
+    """The certificate from the first of these trackers that answers and has the authority; None if
+    the token is valid, but may not publish. Raises NotFoundError if only trackers without the
+    authority answer, and any other StrewError."""
     trackers = TrackerChoice(clients)
+    client = clients[0] if len(clients) == 1 else FailoverClient(trackers)
     try:
-        return await FailoverClient(trackers).user_certificate(request)
+        return await client.user_certificate(request)
+    except DeniedError as refusal:
+        try:
+            await client.node()
+        except DeniedError:
+            raise refusal from None
+        return None
     except NotFoundError:
-        others = [client for client in clients if client is not trackers.present]
-        with suppress(UnavailableError):
-            return await _issued_by_any(others, request)
+        if others := [other for other in clients if other is not trackers.present]:
+            with suppress(UnavailableError):
+                return await _issued_by_any(others, request)
         raise
+
+
+def _session() -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(socket_factory=small_socket))
+
+
+# --- what the credential says of its fleet -------------------------------------------------------
+
+
+def folders_of_fleet(settings: Settings) -> list[Path]:
+    """The data folders on this machine whose processes are known to be of a command's fleet."""
+    named = _named_folders(settings, settings.at)
+    if is_hand_made(settings):
+        return named
+    own = _own_pins(settings)
+    folders = dict.fromkeys((*named, *(folder for folder, _ in listening_processes())))
+    return [folder for folder in folders if own & _pins(folder)]
+
+
+def is_of_another_fleet(settings: Settings, folder: Path) -> bool:
+    """Whether the process in a data folder is known not to be of a command's fleet."""
+    if is_hand_made(settings):
+        return False
+    own, its = _own_pins(settings), _pins(folder)
+    return bool(own and its) and not own & its
+
+
+def counting_key(settings: Settings) -> FleetKey | None:
+    """The fleet key of the settings, unless the requests so far have shown that the fleet's present
+    authority is not that of the key."""
+    if (key := _key_of(settings)) is None or is_hand_made(settings):
+        return key
+    if not settings.token:
+        return key if _sources(settings, settings.at)[0] == key else None
+    from strew.security.certificates.authority import pin_of_authority, succeeds
+
+    pin = pin_of(settings.token)
+    named = _parsed(named_with(pin))
+    for pinned in (each for each in named if pin_of_authority(each) == pin):
+        present = named[0] if succeeds(named[0], named[1:], pinned) else pinned
+        return key if _signer_in(present) == _signer_of(key) else None
+    return None
+
+
+def _own_pins(settings: Settings) -> set[bytes]:
+    from strew.security.certificates.authority import pin_of_authority
+
+    if settings.token:
+        return {pin_of(settings.token)} - {b""}
+    for source in _sources(settings, settings.at)[:1]:
+        if isinstance(source, Path):
+            return _pins(source)
+        return set(map(pin_of_authority, _parsed(_of_key(source).ca)))
+    return set()
+
+
+def _pins(folder: Path) -> set[bytes]:
+    from strew.security.certificates.authority import pin_of_authority
+
+    return set(map(pin_of_authority, authorities_in(folder)))
+
+
+def authorities_in(folder: Path) -> list[x509.Certificate]:
+    """The authority of a data folder, and then its lineage; none if they cannot be read."""
+    files = files_in(folder)
+    try:
+        present = _parsed(files.ca.read_bytes())[:1]
+        return present and present + _parsed(files.certificate.read_bytes())[1:]
+    except OSError:
+        return []
+
+
+def _parsed(pem: bytes) -> list[x509.Certificate]:
+    from cryptography import x509  # slow to load
+
+    from strew.security.certificates.parsing import UNREADABLE
+
+    try:
+        return x509.load_pem_x509_certificates(pem)
+    except UNREADABLE:
+        return []
+
+
+def _signers(folder: Path) -> list[PublicKey | None]:
+    return list(map(_signer_in, authorities_in(folder)))
+
+
+def _signer_in(authority: x509.Certificate) -> PublicKey | None:
+    from strew.security.certificates.authority import signer_in
+
+    with suppress(DeniedError, ValueError):
+        return signer_in(authority)
+    return None
+
+
+def _signer_of(key: FleetKey) -> PublicKey:
+    from strew.security.trust.keys import member_key
+
+    return member_key(key).public

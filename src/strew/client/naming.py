@@ -15,7 +15,6 @@ from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import UPLOAD_MAX_S
 from strew.client.fleet.waiting import Retry, retrying
-from strew.client.machine.key_lookup import key_unless_token
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -48,18 +47,14 @@ DATABASE_PAUSES = Backoff(1.0, 1.0)
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
-    """Read the key of --sign-with; None if the process at --at signs. With only a token, the key of
-    all members does not sign beside it."""
+    """Read the key of --sign-with; None if the process at --at signs. The signing key of a fleet key signs
+    beside it."""
     if settings.sign_with is None:
         return None
     from strew.agent.trust.trusting import signatory_of
     from strew.security.key_files import read_signing_key
-    from strew.security.trust.signing import Signatory
 
-    publisher = read_signing_key(settings.sign_with)
-    if (key := key_unless_token(settings, *settings.at)) is None:
-        return Signatory([publisher], settings.name_life_s)
-    return signatory_of(settings, key, publisher)
+    return signatory_of(settings, read_signing_key(settings.sign_with))
 
 
 class PublishedName(msgspec.Struct, frozen=True):

@@ -12,11 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
-from msgspec import structs
-
 from strew.api.formats.places import signature_of
 from strew.client.access import Access
-from strew.client.connection import connected
 from strew.client.deadlines import Deadline
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.local_nodes import OnDisk
@@ -276,8 +273,9 @@ async def _read_model(settings: Settings, ref: str, out: Reporter, limit: Deadli
     """Have the fleet read a model from the hub, if it has not yet."""
 
     async def read() -> ArtifactId:
-        key = await Access.of(settings).require_key("for a model at the hub")
-        async with connected(structs.replace(settings, fleet_key=key.text)) as origin:
+        access = Access.of(settings)
+        await access.require_peer("for a model at the hub")
+        async with access.tracker() as origin:
             return await Import(origin, ref).finish(out)
 
     return await retrying(read, outage_of(settings.at, limit))
@@ -297,7 +295,7 @@ def open(
             or if `ref` has the path.
         timeout: Seconds until opening raises DeadlineExceededError. It does not limit reads.
         **options: Settings; see `strew.Options`. `rate_down` and the setting `site-rate` limit what
-            is fetched. A read `token` is enough, without the fleet key.
+            is fetched. A read `token` is enough.
 
     Returns:
         A `File`, which is binary, buffered and seekable.

@@ -103,7 +103,7 @@ def get(
         hf_cache: Whether to arrange an hf:// model as Hugging Face's clients keep it.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         A `Fetched`, which works as a path.
@@ -214,7 +214,7 @@ def push(
         any_name: Whether to accept file names with control characters or invalid UTF-8.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         A `Pushed`. It counts nodes only with `wait` or `expect`.
@@ -294,7 +294,7 @@ def activate(
         expect: The fewest machines that must activate it. With 0, it may reach none.
         fail_if_away: Whether to fail if a machine that follows the name is away.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         An `Activated`, with the result of each wave.
@@ -340,7 +340,7 @@ def status(
         ref: NAME:TAG, an id, a strew:// link, or an oci:// image.
         trackerless: Whether to use the nodes' gossip instead of the tracker's records.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         A `Status`, with a `NodeStatus` for each machine.
@@ -389,7 +389,7 @@ def wait_for(
             an older one.
         progress: A function that is called with each `Progress`.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         An `Arrived`. It is a path, whose files stay as they are until its `with` block ends.
@@ -453,7 +453,7 @@ def list_names(
     Args:
         pattern: A pattern of NAME:TAG, such as "ckpt:*". The default matches all.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         A list of `Published`, the oldest first. It is empty if nothing matches.
@@ -487,7 +487,7 @@ def remove(
     Args:
         ref: NAME:TAG of the version.
         timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
-        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+        **options: Settings such as `at` and `token`; see `strew.Options`.
 
     Returns:
         A `Published`, which says what the version was.

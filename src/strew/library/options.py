@@ -80,8 +80,7 @@ def settings_of(options: Options) -> Settings:
         warnings.warn(found.warning, FutureWarning, stacklevel=1)
     settings = found.settings
     if found.origins["at"].source is Precedence.DEFAULT:
-        key = FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None
-        nodes = nodes_here(key)
+        nodes = nodes_here(settings if settings.fleet_key or settings.token else None)
         if nodes and settings.at[0] not in nodes:
             return msgspec.structs.replace(settings, at=(nodes[0],))
     return settings

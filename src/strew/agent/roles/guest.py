@@ -3,17 +3,18 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from cryptography import x509
 from msgspec import structs
 
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership, Process
-from strew.agent.trust.profile import asks_for_signatures, asks_for_token, hand_made_for
+from strew.agent.trust.hand_made import HandMade
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import trust_nobody
 from strew.api.server.gate import Guard
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
 from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.parsing import certified_by
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
@@ -22,26 +23,29 @@ from strew.store.disk import DiskStore
 async def open_guest(
     settings: Settings,
     store: DiskStore,
-    key: FleetKey,
-    keyring: Keyring | None = None,
+    keyring: Keyring,
     trackers: tuple[Address, ...] = (),
 ) -> AsyncIterator[Process]:
     """Run a process that follows and trusts no name, and saves nothing. It finds peers at the
-    `trackers` and in their hash table, but is no member of gossip."""
-    settings, hand_made = structs.replace(settings, follow=()), hand_made_for(settings)
-    peer = keyring.holder.command_id() if keyring and keyring.holder else None
-    protection = Protection(key, trust_nobody(), hand_made, keyring=keyring)
-    core = Core(settings, store, key, protection, peer)
+    `trackers` and in their hash table, but is no member of gossip. The keyring must have its
+    certificate."""
+    settings, hand_made, peer = structs.replace(settings, follow=()), None, None
+    if keyring.is_hand_made:
+        hand_made = HandMade.from_settings(settings)
+        keyring = hand_made.keyring
+    else:
+        assert keyring.files is not None
+        peer = certified_by(x509.load_pem_x509_certificate(keyring.files.chain)).command_id()
+    core = Core(settings, store, Protection(keyring, trust_nobody(), hand_made=hand_made), peer)
     storage = Storage(core)
     network = Network(
         core,
         storage,
-        core.gossiping(trackers) if trackers else None,
+        core.gossiping(trackers) if trackers and settings.dht_open else None,
         trackers,
         lambda issuers: hand_made and hand_made.renewed_by(issuers.certificate),
     )
     process = Process(core, storage, network)
-    guard = Guard(strict=asks_for_token(settings), signed_only=asks_for_signatures(settings))
-    async with process.listening(process.peer_application(guard)):
+    async with process.listening(process.peer_application(Guard())):
         await process.join(Membership(core.trusting.admits, is_member=False))
         yield process

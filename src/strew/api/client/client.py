@@ -6,13 +6,11 @@ Errors are those of strew.api.client.connection.
 
 from __future__ import annotations
 
-import secrets
-import ssl
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import accumulate
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote, urlencode
 
 import aiohttp
@@ -24,7 +22,6 @@ from strew.api.client.connection import (
     ANSWER_WITHIN_S,
     CONNECT_WITHIN_S,
     LISTING_BYTES_MAX,
-    ClientTls,
     Connection,
     FeedEvent,
     Referral,
@@ -32,7 +29,6 @@ from strew.api.client.connection import (
     timeout_of,
 )
 from strew.api.client.negotiating import Negotiator
-from strew.api.client.proving import Servers, signer_of
 from strew.api.formats import places
 from strew.api.formats.mirror_values import (
     ImportReport,
@@ -49,7 +45,6 @@ from strew.api.formats.values import (
     AS_ROWS,
     AWAY,
     BASE,
-    BASE_TOKEN,
     CHANGES,
     CHUNK,
     DECIDING,
@@ -71,13 +66,13 @@ from strew.api.formats.values import (
     REPLACES,
     RETURNING,
     AccessReport,
+    AddressToken,
     ArtifactReport,
     CheckReport,
     CheckRequest,
     Departures,
     EvictionReport,
     EvictionRequest,
-    FleetKeyAnswer,
     HistoryReport,
     HistoryRequest,
     MachineView,
@@ -102,7 +97,6 @@ from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.content.reference import Address, Name
 from strew.discovery.announce.address import dialable_handout
 from strew.discovery.announce.protocol import (
-    CONTROL_BODY_BYTES_MAX,
     HANDOUT_BYTES_MAX,
     Announce,
     Handout,
@@ -111,7 +105,6 @@ from strew.discovery.announce.protocol import (
 )
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
-from strew.fleet_key import FleetKey, Role, bearer_of
 from strew.net.sockets.paths import small_socket
 from strew.packing.compression import HAS_ZSTD
 from strew.packing.manifests import is_packed, unpacked
@@ -121,24 +114,17 @@ from strew.protocol.publication import Publication, Signature
 from strew.security.access.joining import (
     COPY_BYTES_MAX,
     COPY_HELD_S,
-    NONCE_BYTES,
     ChallengeAnswer,
     ChallengeRequest,
     EnrolAnswer,
     EnrolRequest,
     FellowAnswer,
     FellowRequest,
-    JoinAnswer,
     RenewAnswer,
     RenewRequest,
-    Welcome,
-    decrypt_welcome,
-    prove,
 )
-from strew.security.access.node_tokens import TOKEN_SALT, ReadTokens
-from strew.security.access.signing import SIGNATURE, RequestKey, decrypt_secret
-from strew.security.access.tokens import TokenRole, id_of, verifier_of
-from strew.security.certificates.keyring import Keyring
+from strew.security.access.node_tokens import ReadTokens
+from strew.security.access.tokens import TokenRole
 from strew.security.trust import dsse
 from strew.tasks import in_thread
 from strew.telemetry.protocol import Telemetry, TelemetryWanted, encode_telemetry
@@ -181,7 +167,6 @@ class NodeClient(Connection):
         body = await self._exchange(
             "POST",
             "/api/v1/announce",
-            self._node,
             data=encode(announce),
             limit_bytes=HANDOUT_BYTES_MAX,
         )
@@ -189,24 +174,18 @@ class NodeClient(Connection):
 
     async def telemetry(self, telemetry: Telemetry) -> TelemetryWanted:
         """Send the state of this node's transfers; the answer says when to send it again."""
-        body = await self._exchange(
-            "POST", "/api/v1/telemetry", self._node, data=encode_telemetry(telemetry)
-        )
+        body = await self._exchange("POST", "/api/v1/telemetry", data=encode_telemetry(telemetry))
         return self._decode(body, TelemetryWanted)
 
     async def readers(self) -> ReadTokens:
         """The tracker's read tokens, for its nodes."""
-        timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
-        async with self._answer(
-            "POST", "/api/v1/readers", self._node, b"", timeout, "application/octet-stream"
-        ) as answer:
-            body = await self._body(answer, HANDOUT_BYTES_MAX)
-        sent = answer.request_info.headers
-        if SIGNATURE in sent:
-            assert self._key is not None
-            body = decrypt_secret(
-                RequestKey.from_fleet_key(self._key, Role.NODE), sent, body
-            ).encode()
+        body = await self._exchange(
+            "POST",
+            "/api/v1/readers",
+            data=b"",
+            limit_bytes=HANDOUT_BYTES_MAX,
+            content_type="application/octet-stream",
+        )
         return self._decode(body, ReadTokens)
 
     async def exchange(self, body: bytes) -> bytes:
@@ -214,7 +193,6 @@ class NodeClient(Connection):
         return await self._exchange(
             "POST",
             "/api/v1/gossip",
-            self._node,
             data=body,
             limit_bytes=EXCHANGE_BYTES_MAX,
             content_type="application/octet-stream",
@@ -227,15 +205,11 @@ class NodeClient(Connection):
     async def certificate(self, request: bytes) -> bytes:
         """A new certificate for the one this client shows; both PEM. NotFoundError where none are
         issued."""
-        return await self._exchange(
-            "POST", "/api/v1/certificates", self._node, data=request, content_type=PEM
-        )
+        return await self._exchange("POST", "/api/v1/certificates", data=request, content_type=PEM)
 
     async def probe(self, request: ProbeRequest) -> ProbeReport:
         """Have the node probe this machine."""
-        body = await self._exchange(
-            "POST", "/api/v1/probe", self._node, data=msgspec.json.encode(request)
-        )
+        body = await self._exchange("POST", "/api/v1/probe", data=msgspec.json.encode(request))
         return self._decode(body, ProbeReport)
 
     async def events(
@@ -252,9 +226,7 @@ class NodeClient(Connection):
         after a break, pass the last event's id; unless `open` then says `resumed`, something may
         have been missed.
         """
-        headers = dict(self._node)
-        if last_event_id:
-            headers["Last-Event-ID"] = last_event_id
+        headers = {"Last-Event-ID": last_event_id} if last_event_id else {}
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=CONNECT_WITHIN_S, sock_read=STREAM_SILENCE_S
         )
@@ -312,7 +284,7 @@ class NodeClient(Connection):
         """Save the history of a NAME. Raises UnavailableError if the history or, for a record that
         was signed here, any name has changed since it was read; DeniedError as `hand_in`."""
         path, data = f"/api/v1/histories/{name}", msgspec.json.encode(request)
-        body = await self._exchange("PUT", path, self._publisher, data=data)
+        body = await self._exchange("PUT", path, data=data)
         return self._decode(body, Publication)
 
     async def gossip_nodes(self) -> list[NodeReport]:
@@ -328,7 +300,6 @@ class NodeClient(Connection):
         return await self._exchange(
             "POST",
             "/api/v1/rows",
-            self._node,
             data=message,
             content_type="application/octet-stream",
             within_s=within_s,
@@ -337,7 +308,7 @@ class NodeClient(Connection):
     async def node(self, only: ArtifactId | None = None) -> NodeSnapshot:
         """The present state of the node. It may be limited to what concerns `only` one artifact."""
         path = f"/api/v1/node?artifact={only}" if only else "/api/v1/node"
-        body = await self._exchange("GET", path, self._node, limit_bytes=LISTING_BYTES_MAX)
+        body = await self._exchange("GET", path, limit_bytes=LISTING_BYTES_MAX)
         return self._decode(body, NodeSnapshot)
 
     async def machine(self, node: PeerId) -> MachineView:
@@ -368,7 +339,7 @@ class NodeClient(Connection):
         from strew.telemetry.recording import decode_recording
 
         path = f"/api/v1/swarms/{artifact}/report?{RECORDING}=1"
-        body = await self._exchange("GET", path, self._node, limit_bytes=LISTING_BYTES_MAX)
+        body = await self._exchange("GET", path, limit_bytes=LISTING_BYTES_MAX)
         return decode_recording(body)
 
     # --- artifacts -------------------------------------------------------------------------------
@@ -423,7 +394,6 @@ class NodeClient(Connection):
         raw = await self._exchange(
             "GET",
             path,
-            self._node,
             limit_bytes=MANIFEST_BYTES_MAX,
             content_type="application/octet-stream",
             within_s=MANIFEST_WITHIN_S,
@@ -455,7 +425,6 @@ class NodeClient(Connection):
         body = await self._exchange(
             "GET",
             f"/api/v1/artifacts/{artifact}/envelope{query}",
-            self._node,
             limit_bytes=ENVELOPE_BYTES_MAX,
             within_s=MANIFEST_WITHIN_S,
             silence_s=MANIFEST_SILENCE_S,
@@ -469,7 +438,7 @@ class NodeClient(Connection):
     async def put_manifest(self, artifact: ArtifactId, raw: bytes) -> None:
         """Upload a manifest; does nothing if it is known."""
         path = f"/api/v1/artifacts/{artifact}/manifest"
-        await self._exchange("PUT", path, self._publisher, data=raw, within_s=MANIFEST_WITHIN_S)
+        await self._exchange("PUT", path, data=raw, within_s=MANIFEST_WITHIN_S)
 
     # --- files -----------------------------------------------------------------------------------
 
@@ -477,7 +446,6 @@ class NodeClient(Connection):
         self,
         manifest: Manifest,
         indexes: Sequence[int],
-        read_token: str,
         unpacking: Unpacking | None = None,
     ) -> dict[int, bytes]:
         """The first of these chunks and perhaps further ones, not verified. With `unpacking`, one
@@ -485,9 +453,9 @@ class NodeClient(Connection):
         first, *further = indexes
         query: list[tuple[str, object]] = [(CHUNK, first), *((FURTHER, index) for index in further)]
         if unpacking is not None:
-            fields = zip((PACK, BASE, BASE_TOKEN), unpacking, strict=True)
+            fields = zip((PACK, BASE), unpacking, strict=True)
             query += [(name, value) for name, value in fields if value != ""]
-        path = f"{_file_path(manifest.id, '', read_token)}&{urlencode(query, safe=':')}"
+        path = f"{_file_path(manifest.id, '')}?{urlencode(query, safe=':')}"
         lengths = [manifest.length(index) for index in indexes]
         timeout = timeout_of(CHUNK_WITHIN_S, CHUNK_SILENCE_S)
         async with self._answer(
@@ -502,20 +470,23 @@ class NodeClient(Connection):
             if end <= len(body) or index == first
         }
 
-    async def place(self, artifact: ArtifactId, path: str, read_token: str) -> tuple[str, str]:
-        """Where a node of this machine says that it has a file, and its proof; see PLACE.
-        NotFoundError if it does not say."""
-        header = await self.place_header(artifact, path, read_token, places.HEADER)
-        place, _, proof = header.partition(" ")
-        if not proof:
-            raise NotFoundError(f"{self.address} names no place of {artifact}")
-        return unquote(place, errors="surrogateescape"), proof
+    async def address_token(self, artifact: ArtifactId) -> str:
+        """The token for the query of an address under /files/ at this process."""
+        path = f"/api/v1/artifacts/{artifact}/address-token"
+        return (await self._get_json(path, AddressToken)).token
 
-    async def place_header(
-        self, artifact: ArtifactId, path: str, read_token: str, name: str
-    ) -> str:
+    async def place(self, artifact: ArtifactId, path: str) -> tuple[str, str]:
+        """Where a node of this machine says that it has a file, and its signature as text; see
+        PLACE. NotFoundError if it does not say."""
+        header = await self.place_header(artifact, path, places.HEADER)
+        place, _, signature = header.partition(" ")
+        if not signature:
+            raise NotFoundError(f"{self.address} names no place of {artifact}")
+        return unquote(place, errors="surrogateescape"), signature
+
+    async def place_header(self, artifact: ArtifactId, path: str, name: str) -> str:
         """One header of the answer to PLACE; empty if that lacks it."""
-        target = f"{_file_path(artifact, path, read_token)}&{PLACE}=1"
+        target = f"{_file_path(artifact, path)}?{PLACE}=1"
         timeout = aiohttp.ClientTimeout(total=CONNECT_WITHIN_S)
         async with self._answer(
             "HEAD", target, {}, None, timeout, "application/octet-stream"
@@ -558,16 +529,14 @@ class NodeClient(Connection):
     async def check(self, name: Name, request: CheckRequest) -> CheckReport:
         """Whether a push under this name will be accepted. Raises DeniedError or DiskError."""
         path = f"/api/v1/names/{name.name}/{name.tag}"
-        body = await self._exchange(
-            "POST", path, self._publisher, data=msgspec.json.encode(request)
-        )
+        body = await self._exchange("POST", path, data=msgspec.json.encode(request))
         return self._decode(body, CheckReport)
 
     async def give_notice(self, name: Name, request: NoticeRequest) -> Publication:
         """Have machines download an artifact while it is uploaded to the process, or read by it.
         Raises DeniedError, and NotFoundError if it is neither."""
         path = f"/api/v1/notices/{name.name}/{name.tag}"
-        body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
+        body = await self._exchange("PUT", path, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
 
     async def set_priority(
@@ -576,7 +545,7 @@ class NodeClient(Connection):
         """Say whether an artifact of this name yields to other traffic, and is packed."""
         path = f"/api/v1/priorities/{artifact}?name={quote(str(name))}"
         body = msgspec.json.encode(request)
-        await self._exchange("PUT", path, self._publisher, data=body)
+        await self._exchange("PUT", path, data=body)
 
     async def publish(
         self, name: Name, artifact: ArtifactId, upload_s: float = 0.0, replaces: int | None = None
@@ -611,14 +580,14 @@ class NodeClient(Connection):
         """Withdraw a name; returns its last record, signed by the process asked. A `draft` is only
         returned, to be signed by the caller and sent with `hand_in`. Raises NotFoundError."""
         path = f"/api/v1/names/{name.name}/{name.tag}" + (f"?{DRAFT}=1" if draft else "")
-        return self._decode(await self._exchange("DELETE", path, self._publisher), Publication)
+        return self._decode(await self._exchange("DELETE", path), Publication)
 
     async def _publish(
         self, name: Name, request: PublishRequest, replaces: int | None = None
     ) -> Publication:
         query = f"?{REPLACES}={replaces}" if replaces is not None else ""
         path = f"/api/v1/names/{name.name}/{name.tag}{query}"
-        body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
+        body = await self._exchange("PUT", path, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
 
     # --- transfers -------------------------------------------------------------------------------
@@ -643,15 +612,13 @@ class NodeClient(Connection):
         path = f"/api/v1/uploads/{manifest.id}?port={port}"
         if name is not None:
             path += f"&name={quote(str(name))}"
-        body = await self._exchange(
-            "PUT", path, self._publisher, data=manifest.raw, within_s=MANIFEST_WITHIN_S
-        )
+        body = await self._exchange("PUT", path, data=manifest.raw, within_s=MANIFEST_WITHIN_S)
         return self._decode(body, TransferReport)
 
     async def verify(self, artifact: ArtifactId, name: Name) -> VerificationReport:
         """Have the node hash its copy of an artifact that is about to get this name."""
         path = f"/api/v1/verifications/{artifact}?name={quote(str(name))}"
-        body = await self._exchange("PUT", path, self._publisher, data=b"")
+        body = await self._exchange("PUT", path, data=b"")
         return self._decode(body, VerificationReport)
 
     async def import_from(
@@ -660,13 +627,9 @@ class NodeClient(Connection):
         """Have the process read what is at an address, to be published under `name`, or as a model
         for whoever may not publish. Repeat the request to get the progress. For `is_patient`, see
         PATIENT."""
-        path, shown = f"/api/v1/models?{DIRECT}=1", self._node
-        if name is not None:
-            path, shown = f"/api/v1/imports?name={quote(str(name))}", self._publisher
+        path = f"/api/v1/imports?name={quote(str(name))}" if name else f"/api/v1/models?{DIRECT}=1"
         path += f"&{PATIENT}=1" if is_patient else ""
-        headers = {hdrs.CONTENT_TYPE: "application/json", **shown}
-        body = await self._exchange("POST", path, headers, data=msgspec.json.encode(request))
-        return self._decode(body, ImportReport)
+        return self._decode(await self._post_json(path, request), ImportReport)
 
     async def fetch(
         self,
@@ -678,9 +641,7 @@ class NodeClient(Connection):
         """Have the node start to download an artifact into its store, or into its folder if it
         follows a name of it; with `only_sources` from these only."""
         wanted = {"artifact": artifact, "sources": sources, "only_sources": only_sources}
-        body = await self._exchange(
-            "POST", "/api/v1/transfers", self._node, data=msgspec.json.encode(wanted)
-        )
+        body = await self._exchange("POST", "/api/v1/transfers", data=msgspec.json.encode(wanted))
         return self._decode(body, TransferReport)
 
     # --- tokens ----------------------------------------------------------------------------------
@@ -705,26 +666,14 @@ class NodeClient(Connection):
         ephemeral: bool = False,
     ) -> TokenReport:
         """Have a token made; its text is in the answer, and nowhere else. Raises UsageError."""
-        headers = {hdrs.CONTENT_TYPE: "application/json", **self._node}
-        body = msgspec.json.encode(
-            TokenRequest(role, scope, seconds, uses, name, tracker, ephemeral)
-        )
-        timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
-        async with self._answer(
-            "POST", "/api/v1/tokens", headers, body, timeout, "application/json"
-        ) as answer:
-            report = self._decode(await self._body(answer, CONTROL_BODY_BYTES_MAX), TokenReport)
-            if report.sealed:
-                key = RequestKey.from_token(bearer_of(self._node[hdrs.AUTHORIZATION]))
-                text = decrypt_secret(key, answer.request_info.headers, report.sealed)
-                report = msgspec.structs.replace(report, token=text, sealed=b"")
-        return report
+        request = TokenRequest(role, scope, seconds, uses, name, tracker, ephemeral)
+        return self._decode(await self._post_json("/api/v1/tokens", request), TokenReport)
 
     async def revoke(self, token_id: str, *, alone: bool = False) -> TokenReport:
         """Make a token good for nothing, and all that was made with it unless `alone`.
         Raises NotFoundError."""
         query = f"?{ALONE}=1" if alone else ""
-        body = await self._exchange("DELETE", f"/api/v1/tokens/{token_id}{query}", self._node)
+        body = await self._exchange("DELETE", f"/api/v1/tokens/{token_id}{query}")
         return self._decode(body, TokenReport)
 
     async def state(self) -> StateReport:
@@ -735,47 +684,25 @@ class NodeClient(Connection):
         """Lock the fleet, or replace its authority. Raises UsageError."""
         data = msgspec.json.encode(request)
         body = await self._exchange(
-            "PUT", "/api/v1/state", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
+            "PUT", "/api/v1/state", data=data, limit_bytes=LISTING_BYTES_MAX
         )
         return self._decode(body, StateReport)
-
-    async def fleet_key(self) -> FleetKey | str:
-        """The fleet key for this client's token, or the reason why the token gets none."""
-        timeout = timeout_of(ANSWER_WITHIN_S, None)
-        async with self._answer(
-            "GET", "/api/v1/fleet-key", self._token, None, timeout, "application/json"
-        ) as answer:
-            said = self._decode(await self._body(answer, CONTROL_BODY_BYTES_MAX), FleetKeyAnswer)
-        if not said.sealed:
-            return said.reason
-        token = bearer_of(self._token[hdrs.AUTHORIZATION])
-        signer = signer_of(token, answer.headers.get(TOKEN_SALT, ""))
-        return FleetKey.parse(decrypt_secret(signer, answer.request_info.headers, said.sealed))
 
     async def user_certificate(self, request: bytes) -> bytes:
         """The certificate for this client's token, for a request in PEM."""
         path = "/api/v1/user-certificates"
-        return await self._exchange("POST", path, self._node, data=request, content_type=PEM)
+        return await self._exchange("POST", path, data=request, content_type=PEM)
 
     async def evict(self, request: EvictionRequest) -> EvictionReport:
         """Put a machine out of the fleet. Raises UsageError or ConfigurationError."""
         data = msgspec.json.encode(request)
         body = await self._exchange(
-            "POST", "/api/v1/evictions", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
+            "POST", "/api/v1/evictions", data=data, limit_bytes=LISTING_BYTES_MAX
         )
         return self._decode(body, EvictionReport)
 
-    async def join(self, token: str) -> Welcome:
-        """Get the fleet key for a join token. Raises DeniedError if the token is refused, or if the
-        other end does not know it."""
-        request = ChallengeRequest(id_of(token), secrets.token_bytes(NONCE_BYTES))
-        verifier = verifier_of(token)
-        said = prove(verifier, request, await self.challenge(request))
-        answer = self._decode(await self._post_json("/api/v1/join", said), JoinAnswer)
-        return decrypt_welcome(verifier, said, answer.sealed)
-
     async def challenge(self, request: ChallengeRequest) -> bytes:
-        """The first step of joining and of enrolling."""
+        """The first step of enrolling."""
         body = await self._post_json("/api/v1/join/challenge", request)
         return self._decode(body, ChallengeAnswer).challenge
 
@@ -802,56 +729,18 @@ class NodeClient(Connection):
 
     async def authorities(self) -> bytes:
         """The certificates by which the process can be verified, in PEM."""
-        return await self._exchange("GET", "/api/v1/authority", {}, content_type=PEM)
+        return await self._exchange("GET", "/api/v1/authority", content_type=PEM)
 
 
-def _file_path(artifact: ArtifactId, path: str, read_token: str) -> str:
-    return f"/files/{artifact}/{quote(path, errors='surrogateescape')}?token={read_token}"
-
-
-class FleetTls(Protocol):
-    """How a process connects: to configured addresses, and to others."""
-
-    @property
-    def for_named(self) -> ClientTls | Negotiator: ...
-    @property
-    def for_met(self) -> ClientTls | Negotiator: ...
-
-
-class HandMadeTls:
-    """How a process with a hand-made certificate connects: always with TLS. A configured address
-    must be in the certificate that answers there."""
-
-    def __init__(self, keyring: Keyring, *, is_named: bool = False) -> None:
-        self._keyring, self._is_named = keyring, is_named
-
-    @property
-    def context(self) -> ssl.SSLContext:
-        return self._keyring.checking_client if self._is_named else self._keyring.client
-
-    @property
-    def for_named(self) -> HandMadeTls:
-        return HandMadeTls(self._keyring, is_named=True)
-
-    @property
-    def for_met(self) -> HandMadeTls:
-        return HandMadeTls(self._keyring)
+def _file_path(artifact: ArtifactId, path: str) -> str:
+    return f"/files/{artifact}/{quote(path, errors='surrogateescape')}"
 
 
 class Clients:
     """Makes the clients of one process, which share a session from `open` to `close`."""
 
-    def __init__(
-        self,
-        key: FleetKey | None,
-        security: FleetTls | None,
-        *,
-        token: str = "",
-    ) -> None:
-        self._key = key
-        self._token = token
-        self._security = security
-        self._servers = Servers()
+    def __init__(self, tls: Negotiator, token: str = "") -> None:
+        self._tls, self._token = tls, token
         self.session: aiohttp.ClientSession | None = None
         self._lasting: aiohttp.ClientSession | None = None
 
@@ -873,14 +762,4 @@ class Clients:
         one that a person configured. A `lasting` one keeps its connection for regular requests."""
         session = self._lasting if lasting else self.session
         assert session is not None
-        tls = None
-        if self._security is not None:
-            tls = self._security.for_named if named else self._security.for_met
-        return NodeClient(
-            session,
-            address,
-            self._key,
-            self._token,
-            tls=tls,
-            servers=self._servers,
-        )
+        return NodeClient(session, address, self._token, tls=self._tls, named=named)

@@ -7,10 +7,10 @@ an unexpected redirect, a body over its limit).
 
 import os
 import re
-import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Protocol, TypeVar
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from http import HTTPStatus
+from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -19,16 +19,14 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from strew.api.client.arriving import Arriving
 from strew.api.client.negotiating import Channel, Negotiator, is_cut_off, is_of_handshake
-from strew.api.client.proving import Prover, Servers, bearer
 from strew.api.formats.problem import error_of_answer
-from strew.api.formats.values import DATABASE, FLEET_STATE, NEEDS_CERTIFICATE
+from strew.api.formats.values import DATABASE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import STOPPING, DeniedError, ProtocolError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey, bearer_of
+from strew.errors import STOPPING, ProtocolError, StrewError, UnavailableError
 from strew.protocol.addresses import is_dialable
-from strew.protocol_number import HEADER, require_protocol
-from strew.security.certificates.refusals import refusal, without_pin
+from strew.protocol_number import HEADER, OWN, require_protocol
+from strew.security.certificates.refusals import refusal
 
 CONNECT_WITHIN_S = 5.0
 """Time for a connection. Lower: a lost SYN (repeated after 1 and 3 s) is fatal."""
@@ -46,8 +44,8 @@ REFERRED = 307
 
 READING = (hdrs.METH_GET, hdrs.METH_HEAD)
 
-CHANNELS_MAX = 4
-"""Tries of one request: it may need another TLS context, then a token, and then a certificate."""
+TRIES_MAX = 12
+"""Tries of one request: it may need another credential, salt or Host header."""
 
 
 _LOCATION = re.compile(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1,5})/", re.ASCII)
@@ -94,51 +92,28 @@ class FeedEvent(msgspec.Struct, frozen=True):
     data: bytes
 
 
-class ClientTls(Protocol):
-    """How a client with a hand-made certificate connects. The context may change."""
-
-    @property
-    def context(self) -> ssl.SSLContext: ...
-
-
 class Connection:
-    """Exchanges with one process at `address`, over TLS if `tls` says how. The session is the
-    caller's, who must close it.
+    """Exchanges with one process at `address`, which a person has configured if it is `named`. The
+    session is the caller's, who must close it.
 
-    Requests that publish have `token` as their credential if there is one, else the fleet key;
-    without a `key` all requests have `token`. Clients with the same `servers` share what they
-    learn.
+    The credential is `token` if there is one, else the certificate; strew.api.client.negotiating
+    says how it is shown.
     """
 
     def __init__(
         self,
         session: aiohttp.ClientSession,
         address: Address,
-        key: FleetKey | None,
         token: str = "",
         *,
-        tls: ClientTls | Negotiator | None = None,
-        servers: Servers | None = None,
+        tls: Negotiator,
+        named: bool = True,
     ) -> None:
-        self._prover = Prover(
-            session,
-            address,
-            key,
-            is_tls=tls is not None and not isinstance(tls, Negotiator),
-            servers=servers,
-        )
-        self._key = key
-        self._tls = tls
         self._session = session
-        self._node = bearer(key.node_token() if key is not None else token)
-        self._publisher = bearer(token or (key.publish_token() if key is not None else ""))
-        self._token = bearer(token)
         self._address = address
-
-    @property
-    def lacks_certificate(self) -> bool:
-        """Whether the requests so far have shown that the fleet key does not count."""
-        return isinstance(self._tls, Negotiator) and self._tls.lacks_certificate
+        self._token = token
+        self._tls = tls
+        self._is_named = named
 
     @property
     def address(self) -> Address:
@@ -164,7 +139,7 @@ class Connection:
             pass
 
     async def _get_json(self, path: str, kind: type[_T]) -> _T:
-        body = await self._exchange("GET", path, self._node, limit_bytes=LISTING_BYTES_MAX)
+        body = await self._exchange("GET", path, limit_bytes=LISTING_BYTES_MAX)
         return self._decode(body, kind)
 
     def _decode(self, body: bytes, kind: type[_T]) -> _T:
@@ -174,7 +149,7 @@ class Connection:
         self,
         method: str,
         path: str,
-        headers: dict[str, str],
+        headers: dict[str, str] | None = None,
         *,
         data: bytes | None = None,
         limit_bytes: int = CONTROL_BODY_BYTES_MAX,
@@ -186,14 +161,14 @@ class Connection:
         """One exchange; the answer's body, which `arriving` gets as it comes. For the times see
         `timeout_of`."""
         timeout = timeout_of(within_s, silence_s)
-        async with self._answer(method, path, headers, data, timeout, content_type) as answer:
+        async with self._answer(method, path, headers or {}, data, timeout, content_type) as answer:
             return await self._body(answer, limit_bytes, arriving)
 
     async def _post_json(self, path: str, body: msgspec.Struct) -> bytes:
         return await self._exchange(
             "POST",
             path,
-            {hdrs.CONTENT_TYPE: "application/json", **self._node},
+            {hdrs.CONTENT_TYPE: "application/json"},
             data=msgspec.json.encode(body),
         )
 
@@ -214,9 +189,6 @@ class Connection:
                 answer = await self._negotiated(stack, method, path, headers, data, timeout)
                 await self._check(answer, content_type)
                 yield answer
-        except DeniedError as error:
-            token = bearer_of(self._token.get(hdrs.AUTHORIZATION, ""))
-            raise without_pin(error, token, f"tracker {self.address}") from None
         except TimeoutError:
             raise NoAnswerError(
                 f"tracker {self.address} did not answer in time", hint="try again"
@@ -251,42 +223,56 @@ class Connection:
         timeout: aiohttp.ClientTimeout,
     ) -> aiohttp.ClientResponse:
         """The answer to a request, which lasts as long as `stack`. It is sent again only if the
-        other end has not carried it out, and wants another channel."""
-        tls, address = self._tls, self._address
-
-        async def sent(channel: Channel) -> aiohttp.ClientResponse:
-            url = f"{'http' if channel.context is None else 'https'}://{address}{path}"
-            more = {"ssl": channel.context or True, "server_hostname": channel.server_name}
-            return await stack.enter_async_context(
-                self._prover.request(
-                    method, url, headers, data, timeout=timeout, allow_redirects=False, **more
-                )
-            )
-
-        if not isinstance(tls, Negotiator):
-            return await sent(Channel(tls.context if tls is not None else None))
-        for _ in range(CHANNELS_MAX - 1):
-            channel = await tls.channel(self._session, address)
+        other end has not carried it out."""
+        tls, session, address, token = self._tls, self._session, self._address, self._token
+        for _ in range(TRIES_MAX):
             try:
-                answer = await sent(channel)
+                channel = await tls.channel(
+                    session, address, token, is_named=self._is_named, changes=method not in READING
+                )
+                request = self._request(channel, method, path, headers, data, timeout)
+                answer = await stack.enter_async_context(request)
             except aiohttp.ClientConnectionError as error:
                 if isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
-                    await tls.adapt(self._session, address, error)
+                    await tls.adapt(session, address, token, error)
                     continue
                 if is_cut_off(error) and await tls.keyring.recheck(address):
                     continue
                 raise
-            if answer.headers.get(FLEET_STATE) != NEEDS_CERTIFICATE:
-                return answer
-            has_certificate = tls.keyring.files is not None
-            if method in READING and not (
-                has_certificate or self._token.items() <= headers.items()
-            ):
-                headers = headers | self._token  # in place of what follows from the fleet key
-            elif not await tls.keyring.certify(address):
+            has_new_salt = tls.note(address, answer.headers)
+            if answer.status == HTTPStatus.MISDIRECTED_REQUEST and address not in tls.nameless:
+                tls.nameless.add(address)
+            elif not (answer.status == HTTPStatus.UNAUTHORIZED and has_new_salt and token):
                 return answer
             await stack.aclose()
-        return await sent(await tls.channel(self._session, address))
+        raise ProtocolError(f"tracker {self.address} took none of {TRIES_MAX} tries of a request")
+
+    def _request(
+        self,
+        channel: Channel,
+        method: str,
+        path: str,
+        headers: dict[str, str],
+        data: bytes | None,
+        timeout: aiohttp.ClientTimeout,
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """One try. Against DNS rebinding a process refuses names that are not in its --allow-host.
+        That concerns browsers, so this client then asks by another name."""
+        headers = {**headers, HEADER: OWN.text}
+        if channel.bearer:
+            headers[hdrs.AUTHORIZATION] = f"Bearer {channel.bearer}"
+        if self._address in self._tls.nameless:
+            headers[hdrs.HOST] = "localhost"
+        return self._session.request(
+            method,
+            f"https://{self._address}{path}",
+            headers=headers,
+            data=data,
+            timeout=timeout,
+            allow_redirects=False,
+            ssl=channel.context,
+            server_hostname=channel.server_name,
+        )
 
     async def _check(self, answer: aiohttp.ClientResponse, content_type: str) -> None:
         """Let a good answer of the right kind pass; raise what any other means."""
@@ -304,7 +290,7 @@ class Connection:
                 f"{whence} answered {answer.status} {answer.content_type!a}",
                 hint="check the address; a proxy may be answering",
             )
-        require_protocol(answer.headers.get(HEADER), str(self.address))  # a stream has no nonce
+        require_protocol(answer.headers.get(HEADER), str(self.address))
 
     async def _body(
         self, answer: aiohttp.ClientResponse, limit_bytes: int, arriving: Arriving | None = None

@@ -15,7 +15,6 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.content.reference import Address
 from strew.errors import CutOffError, DatabaseAwayError, PeerError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.tasks import Tasks
 
 NEXT_AFTER_S = 1.0
@@ -68,19 +67,13 @@ class FailoverClient(NodeClient):
     def __init__(self, trackers: TrackerChoice, bound_to: NodeClient | None = None) -> None:
         self.trackers = trackers
         self._bound_to = bound_to
-        self._node, self._publisher = trackers.present._node, trackers.present._publisher
-        self._key = trackers.present._key
-
-    @property
-    def lacks_certificate(self) -> bool:
-        return self.trackers.present.lacks_certificate
 
     @property
     def address(self) -> Address:
         return (self._bound_to or self.trackers.present).address
 
     async def _exchange(
-        self, method: str, path: str, headers: dict[str, str], **more: Any
+        self, method: str, path: str, headers: dict[str, str] | None = None, **more: Any
     ) -> bytes:
         return await self._at_present(
             lambda tracker: tracker._exchange(method, path, headers, **more)
@@ -107,9 +100,6 @@ class FailoverClient(NodeClient):
                 if await self.trackers.leave(tracker):
                     raise NoAnswerError(f"tracker {tracker.address} does not answer any more")
             return request.result()
-
-    async def fleet_key(self) -> FleetKey | str:
-        return await self._at_present(lambda tracker: tracker.fleet_key())
 
     def _answer(self, *exchange: Any) -> Any:
         return self.trackers.present._answer(*exchange)

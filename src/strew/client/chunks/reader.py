@@ -6,7 +6,7 @@ import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from typing import Protocol
 
 from msgspec import Struct, field
@@ -130,7 +130,6 @@ class Holders(Struct):
     round_trips_s: dict[Address, float] = field(default_factory=dict)
     zones: dict[Address, str] = field(default_factory=dict)
     is_far: dict[Address, bool] = field(default_factory=dict)
-    files_token: str = ""
     listed_until_s: float = 0.0
     avoided_until_s: BoundedMap[Address, float] = field(
         default_factory=lambda: BoundedMap(4 * HOLDERS_MAX)
@@ -285,13 +284,13 @@ class ChunkReader:
         for address in addresses:
             if is_left_out(address):
                 continue
-            token, began_s = await self._files_token(), clocks.monotonic_s()
+            began_s = clocks.monotonic_s()
             try:
                 async with self.window.slot():
                     if is_left_out(address):
                         continue
                     began_s = clocks.monotonic_s()
-                    payload = await self._request(address, index, token)
+                    payload = await self._request(address, index)
                 await self._take(address, index, payload, accept)
             except (PeerError, NotFoundError) as error:
                 _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
@@ -306,7 +305,7 @@ class ChunkReader:
                 return address
         return None
 
-    async def _request(self, address: Address, index: int, token: str, refusals: int = 0) -> bytes:
+    async def _request(self, address: Address, index: int, refusals: int = 0) -> bytes:
         """Ask a machine for a chunk, or its record, as soon as the limits allow that."""
         if address != self._source:
             self._source = address
@@ -323,7 +322,7 @@ class ChunkReader:
         requested_s = clocks.monotonic_s()
         node = self._client_at(address)
         try:
-            payload = await self._requests[address].chunk(node, index, token, terms)
+            payload = await self._requests[address].chunk(node, index, terms)
         except StrewError as error:
             if isinstance(error, NotFoundError | DeniedError) or _is_coming(error):
                 for limit in limits:  # after other errors, most of the chunk may have come
@@ -360,9 +359,8 @@ class ChunkReader:
                 return
             except IntegrityError:
                 self._unpacker.refuse()
-            token = await self._files_token()
             async with self.window.slot():
-                payload = await self._request(address, index, token, refusals)
+                payload = await self._request(address, index, refusals)
         await in_thread(accept, payload)
 
     async def _give_up_if_hopeless(self, index: int, errors: _Errors, waited_s: float) -> None:
@@ -389,31 +387,18 @@ class ChunkReader:
 
     async def prepare(self) -> None:
         """Ask what the first chunk will need. If that fails, the chunk asks again."""
-        with suppress(StrewError):
-            await self._files_token()
         if not self._own_nodes:
             await self.holders()
 
     async def offer(self, base: Base) -> None:
-        """Take patches against a version on this machine, if the access opens its files. An
-        outage is not waited out for that."""
-        access, artifact = self._access, base.manifest.id
-        self._base_id = artifact
-
-        async def without(_outage: StrewError) -> str:
-            return ""
-
+        """Take patches against a version on this machine."""
+        self._base_id = base.manifest.id
         with suppress(StrewError):
-            if access.key is not None:
-                token = access.key.read_token(artifact)
-            else:
-                ask = partial(files_token_at, Found(artifact, "", None))
-                token = await access.ask(ask, without)
-            self._unpacker.offer(base, token, await in_thread(base.fit_for, self.manifest))
+            self._unpacker.offer(base, await in_thread(base.fit_for, self.manifest))
 
     async def has_missed_patches(self) -> bool:
         """Whether chunks came from another site without patches, because the fleet no longer has
-        this machine's base. A token does not open a version that has lost its name."""
+        this machine's base."""
         if self._base_id is None or self._source is None or self._unpacker.has_patched:
             return False
         if self._is_local(self._source) or not await self._is_far(self._source):
@@ -439,26 +424,6 @@ class ChunkReader:
                         nodes, tracker_host, settings.zone
                     )
         return [*holders.addresses, *settings.at]
-
-    async def _files_token(self) -> str:
-        """The token that opens the files of the artifact. During an outage the own nodes give
-        it."""
-        holders, access, artifact = self._holders, self._access, self._found.artifact
-        if access.key is not None:
-            return access.key.read_token(artifact)
-        if holders.files_token:  # without the lock, which a listing may hold for seconds
-            return holders.files_token
-        ask = partial(files_token_at, self._found)
-
-        async def here(outage: StrewError) -> str:
-            for address in self._own_nodes:
-                with suppress(StrewError):
-                    return await ask(self._client_at(address))
-            raise outage
-
-        async with self._asking:
-            holders.files_token = holders.files_token or await access.ask(ask, here)
-        return holders.files_token
 
     async def _is_far(self, address: Address) -> bool:
         """Whether a machine is in another site. One that cannot be judged counts as far."""
@@ -497,17 +462,6 @@ class ChunkReader:
 def _is_coming(error: StrewError) -> bool:
     """Whether a node has answered that it lacks a chunk only for now."""
     return isinstance(error, UnavailableError) and not isinstance(error, NoAnswerError)
-
-
-async def files_token_at(found: Found, process: NodeClient) -> str:
-    """Get the token that opens the files of an artifact at every node. Raises DeniedError."""
-    if token := (await process.artifact(found.artifact)).files_token:
-        return token
-    raise DeniedError(
-        f"this token does not open the files of {found.shown}",
-        hint="that needs role read with a scope, or a new token with role publish: 'strew token "
-        "new --role read --scope PATTERN' makes one",
-    )
 
 
 @asynccontextmanager

@@ -40,7 +40,7 @@ class ChunkRequests:
         """The chunks that wait or are in flight."""
 
     async def chunk(
-        self, node: NodeClient, index: int, token: str, unpacking: Unpacking | None = None
+        self, node: NodeClient, index: int, unpacking: Unpacking | None = None
     ) -> bytes:
         """A chunk or its record, not verified. Raises what `NodeClient.chunks` raises."""
         while True:
@@ -49,7 +49,7 @@ class ChunkRequests:
             try:
                 async with self._connections:
                     if wanted.answer is None:
-                        return await self._request(node, wanted, token)
+                        return await self._request(node, wanted)
                 chunks = await asyncio.shield(wanted.answer)
             finally:
                 self._count -= 1
@@ -58,7 +58,7 @@ class ChunkRequests:
             if index in chunks:
                 return chunks[index]
 
-    async def _request(self, node: NodeClient, first: _Wanted, token: str) -> bytes:
+    async def _request(self, node: NodeClient, first: _Wanted) -> bytes:
         manifest, chunks = self._manifest, dict[int, bytes]()
         self._waiting.remove(first)
         alike = [wanted for wanted in self._waiting if wanted.base == first.base]
@@ -69,7 +69,7 @@ class ChunkRequests:
             wanted.answer = answer
         indexes = [each.index for each in (first, *further)]
         try:
-            chunks = await node.chunks(manifest, indexes, token, first.unpacking)
+            chunks = await node.chunks(manifest, indexes, first.unpacking)
         finally:
             answer.set_result(chunks)
         return chunks[first.index]

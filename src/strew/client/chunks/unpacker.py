@@ -21,17 +21,15 @@ class Unpacker:
         self._manifest = manifest
         self._mode: PackMode = mode if HAS_ZSTD else "never"
         self._base: Base | None = None
-        self._base_token = ""
         self._fits: Callable[[int], bool] = lambda _index: False
         self._dictionaries: RecentRanges[Dictionary] = RecentRanges()
         self._refused_count = 0
         self.has_patched = False
         """Whether any record was a patch."""
 
-    def offer(self, base: Base, files_token: str, fits: Callable[[int], bool]) -> None:
-        """Take patches against a version, whose files the token opens, for the chunks that it
-        `fits`."""
-        self._base, self._base_token, self._fits = base, files_token, fits
+    def offer(self, base: Base, fits: Callable[[int], bool]) -> None:
+        """Take patches against a version, for the chunks that it `fits`."""
+        self._base, self._fits = base, fits
 
     @property
     def has_base(self) -> bool:
@@ -51,7 +49,7 @@ class Unpacker:
         has_failed = refusals or self._refused_count >= REFUSED_MAX
         if self._base is None or has_failed or not self._fits(index):
             return Unpacking(told)
-        return Unpacking(told, self._base.manifest.id, self._base_token)
+        return Unpacking(told, self._base.manifest.id)
 
     def refuse(self) -> None:
         """Count a record that did not give its chunk. The base may be damaged, although its mark

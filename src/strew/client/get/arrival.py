@@ -33,7 +33,6 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Reference
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import InputChangedError, NotFoundError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
@@ -168,30 +167,27 @@ def _require_in_place(installed: OnDisk, found: Found) -> None:
 
 
 async def _at_follower(found: Found, access: Access, out: Listener) -> OnDisk | None:
-    """Where a node of this machine that follows the name has installed it. Only the fleet key can
-    check what a node says of that."""
-    if (key := access.key) is None or found.publication is None:
+    """Where a node of this machine that follows the name has installed it."""
+    if not access.is_peer or found.publication is None:
         return None
     references = found.reference, found.publication.reference
     async with access.clients() as clients:
         for node, state in await access.snapshots(clients):
             if any(follows(state.follows, reference) for reference in references):
                 with closing(out.progress()) as progress:
-                    if (on_disk := await _installed(node, found, key, progress)) is not None:
+                    if (on_disk := await _installed(node, found, progress)) is not None:
                         return on_disk
     return None
 
 
-async def _installed(
-    node: NodeClient, found: Found, key: FleetKey, progress: TransferListener
-) -> OnDisk | None:
+async def _installed(node: NodeClient, found: Found, progress: TransferListener) -> OnDisk | None:
     """Wait until a node has installed a version, and return its path. None if the node does not
     install it where this process sees it: it has a newer version, does not begin, or is in a
     container."""
     size_bytes = found.publication.size_bytes if found.publication is not None else 0
     now = asyncio.get_running_loop().time
     until_s, is_over = now() + START_S, False
-    while (on_disk := await place_at([node], key, found.artifact, "")) is None:
+    while (on_disk := await place_at([node], found.artifact, "")) is None:
         if is_over or now() > until_s:
             return None
         try:

@@ -153,8 +153,8 @@ async def _find_published(
 async def method_for(
     access: Access, found: Found, manifest: Manifest, *, intact_copy_within_s: float = FETCHING_S
 ) -> AsyncIterator[DownloadMethod[Any]]:
-    """Open the method for a published artifact: its swarm, or HTTP without the fleet key."""
-    if access.key is None:
+    """Open the method for a published artifact: its swarm, or HTTP without a certificate."""
+    if not access.is_peer:
         async with chunk_reader(access, found, manifest) as reader:
             yield HttpMethod(access=access, found=found, manifest=manifest, supply=reader)
     else:

@@ -1,6 +1,6 @@
 """What strew.client.get.download needs of the method by which its chunks come.
 
-    http_method     HttpMethod      over HTTP, without the fleet key and without a node
+    http_method     HttpMethod      over HTTP, without a certificate and without a node
     swarm_methods   SwarmMethod     from the swarm of the artifact
                     WebSeedMethod   selected files: from their own swarm, and over HTTP
     model_method    ModelMethod     from the process that reads a model

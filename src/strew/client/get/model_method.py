@@ -11,10 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from msgspec import structs
-
 from strew.client.access import Access
-from strew.client.connection import Found, connected
+from strew.client.connection import Found
 from strew.client.get.method import POLL_S, Show, want
 from strew.client.get.request import Get, target_for
 from strew.client.get.swarm_methods import SwarmMethod
@@ -77,9 +75,8 @@ async def find_model(
 ) -> ModelMethod:
     """Have the fleet read a model. Raises ConfigurationError if the token is not enough."""
     access = replace(Access.of(settings), sources=request.sources, keeper=running)
-    key = await access.require_key("for a model at the hub")
-    as_member = structs.replace(access.settings, fleet_key=key.text)
-    origin = await running.enter_async_context(connected(as_member))
+    await access.require_peer("for a model at the hub")
+    origin = await running.enter_async_context(access.tracker())
     model = Import(
         origin,
         request.reference,

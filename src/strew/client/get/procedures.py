@@ -16,7 +16,7 @@ from strew.client.versions.finding import find_manifest, find_version
 from strew.client.versions.records import installed_path, is_downloaded
 from strew.content.manifest import Manifest
 from strew.content.reference import Reference
-from strew.errors import ConfigurationError, IntegrityError, UnavailableError
+from strew.errors import IntegrityError, UnavailableError
 from strew.tasks import in_thread
 
 
@@ -61,18 +61,12 @@ class _UnlessRecorded(Procedure):
 
 
 class _AndServe(Procedure):
-    """Serves the artifact after the download. So it needs the fleet key, verifies all files, and
+    """Serves the artifact after the download. So it needs a certificate, verifies all files, and
     joins the swarm even if this machine's node has the artifact."""
 
     async def find(self, access: Access, reference: Reference) -> tuple[Found, Manifest]:
-        await access.require_key("to serve others")
-        version = await super().find(access, reference)
-        if access.key is None:
-            raise ConfigurationError(
-                "in a locked fleet, a read token and the fleet key are not enough to serve others",
-                hint="run a node on this machine, with a join token",
-            )
-        return version
+        await access.require_peer("to serve others")
+        return await super().find(access, reference)
 
     async def run(self, job: Job, out: Listener, running: AsyncExitStack) -> Downloaded:
         ready = await running.enter_async_context(locked(job, out))

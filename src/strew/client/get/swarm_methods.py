@@ -18,7 +18,6 @@ from strew.client.chunks.reader import FETCHING_S, NO_PEER_S, Supply
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.get.http_method import SuppliedMethod
 from strew.client.get.method import POLL_S, DownloadMethod, Show, want
-from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
@@ -101,12 +100,12 @@ class SwarmMethod(DownloadMethod["Process"], frozen=True, kw_only=True):
             listen=listen_towards(*(access.sources or trackers)),
             dht_open=bool(trackers) and await self._speaks_openly(),
         )
-        assert access.key is not None
         with without_collection():
             from strew.agent.roles.guest import open_guest
 
-        keyring = keyring_for(settings, access.key, settings.token or "", *settings.at)
-        async with open_guest(settings, store, access.key, keyring, trackers) as agent:
+        keyring = access.tls.keyring
+        await keyring.certify(settings.at[0])
+        async with open_guest(settings, store, keyring, trackers) as agent:
             warn_of_node_certificate(agent, out)
             yield agent
 

@@ -1,4 +1,4 @@
-"""Finds the data folder of the process that listens at a local address, as it contains its keys.
+"""Finds the data folder of the process that listens at a local address, for its certificate.
 
 A process that listens writes its address and those it joined to the file `addresses` in its data
 folder, one per line. Folders at other than default paths are found through links named after the
@@ -30,6 +30,8 @@ IMAGES_FILE = "serves-images"
 
 ELSEWHERE = "elsewhere"
 
+CONNECT_WITHIN_S = 1.0
+
 ALL_INTERFACES = ("0.0.0.0", "::")
 
 
@@ -44,7 +46,7 @@ class _Known(NamedTuple):
 
 def record_address(settings: Settings, address: Address) -> None:
     """Let commands on this machine find the data folder of the process that listens at `address`.
-    Failures are ignored: commands then need --fleet-key."""
+    Failures are ignored: commands then need a token."""
     folder = settings.data_folder.absolute()
     lines = "".join(f"{line}\n" for line in (address, *settings.join))
     with suppress(OSError):
@@ -82,7 +84,7 @@ def sudo_hint() -> str:
     if os.geteuid() != 0:
         for role, unit in systemd.UNITS.items():
             if os.path.lexists(unit.data.parent):
-                return f"only root can read the key of strew-{role}.service: use sudo"
+                return f"only root can read the certificate of strew-{role}.service: use sudo"
     return ""
 
 
@@ -139,6 +141,15 @@ def is_local(address: Address) -> bool:
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.bind((address.host, 0))  # fails for addresses of other machines
+    except OSError:
+        return False
+    return True
+
+
+def listens(address: Address) -> bool:
+    """Whether a process listens at an address of this machine."""
+    try:
+        socket.create_connection(address, CONNECT_WITHIN_S).close()
     except OSError:
         return False
     return True

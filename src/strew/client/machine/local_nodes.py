@@ -7,14 +7,14 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.places import Signature, place_proof, signature_of
+from strew.api.formats.places import Signature, signature_of, signature_text
+from strew.client.keyring import is_of_another_fleet
 from strew.client.machine import systemd
 from strew.client.machine.data_folders import is_local, listening_processes
-from strew.client.machine.key_lookup import KEY_FILE, read_key
 from strew.content.digest import ArtifactId
 from strew.content.reference import LOCALHOST, NODE_PORT, Address
 from strew.errors import StrewError
-from strew.fleet_key import FleetKey, same_text
+from strew.settings.settings import Settings
 
 NODES_MAX = 8
 """Processes that are asked; only machines for tests have more than two."""
@@ -27,9 +27,10 @@ class OnDisk(NamedTuple):
     signature: Signature
 
 
-def nodes_here(key: FleetKey | None = None) -> list[Address]:
+def nodes_here(settings: Settings | None = None) -> list[Address]:
     """The running processes of this machine, the most recently started first, without those that
-    are known to have another key. A shared home folder also lists those of other machines."""
+    are known to be of another fleet than a command with these settings. A shared home folder also
+    lists those of other machines."""
     found, own_name = [], socket.gethostname().split(".")[0]
     for folder, address in listening_processes():
         from strew.store.inspection import is_in_use  # takes long to import
@@ -39,7 +40,7 @@ def nodes_here(key: FleetKey | None = None) -> list[Address]:
             if (
                 is_here
                 and is_in_use(folder)
-                and (key is None or read_key(folder / KEY_FILE) in (None, key))
+                and not (settings and is_of_another_fleet(settings, folder))
             ):
                 found.append(address)
     unit = systemd.UNITS["node"].data
@@ -48,16 +49,13 @@ def nodes_here(key: FleetKey | None = None) -> list[Address]:
     return list(dict.fromkeys(found))[:NODES_MAX]
 
 
-async def place_at(
-    nodes: Iterable[NodeClient], key: FleetKey, artifact: ArtifactId, path: str
-) -> OnDisk | None:
+async def place_at(nodes: Iterable[NodeClient], artifact: ArtifactId, path: str) -> OnDisk | None:
     """Where one of these nodes has a file of an artifact, if this process can read it there. With
     an empty path, where one has installed the artifact."""
     for node in nodes:
         with contextlib.suppress(StrewError, OSError, ValueError):
-            place, proof = await node.place(artifact, path, key.read_token(artifact))
+            place, said = await node.place(artifact, path)
             signature = signature_of(os.lstat(place))
-            is_proven = same_text(proof, place_proof(key, artifact, path, signature))
-            if is_proven and (not path or os.access(place, os.R_OK)):
+            if said == signature_text(signature) and (not path or os.access(place, os.R_OK)):
                 return OnDisk(place, signature)
     return None

@@ -1,8 +1,7 @@
 """Tells commands the settings of a node that was started by hand, which are in no file.
 
-The answer has the fleet key, which such a node does not store. All users can list the names of
-sockets, and root in a container may share the network. So a command must also send a secret from
-the data folder.
+All users can list the names of sockets, and root in a container may share the network. So a command
+must also send a secret from the data folder.
 """
 
 import asyncio
@@ -18,7 +17,6 @@ import msgspec
 from strew.agent import control
 from strew.content.reference import Address
 from strew.errors import StrewError
-from strew.fleet_key import FleetKey
 from strew.settings.config import Configuration, load
 from strew.settings.settings import Settings
 from strew.tasks import Tasks
@@ -31,7 +29,7 @@ WITHIN_S = 3.0
 
 @asynccontextmanager
 async def telling_settings(
-    settings: Callable[[], Settings], key: FleetKey, address: Address
+    settings: Callable[[], Settings], address: Address
 ) -> AsyncIterator[None]:
     """Answer commands with the present `settings` until the context ends. The node listens at
     `address`. If no socket can be opened, commands need flags instead."""
@@ -42,7 +40,7 @@ async def telling_settings(
             sent = await asyncio.get_running_loop().sock_recv(connection, len(secret))
         if not hmac.compare_digest(sent, secret):
             return b""
-        return msgspec.json.encode(_flags_of(settings(), key, address))
+        return msgspec.json.encode(_flags_of(settings(), address))
 
     with socket.socket(socket.AF_UNIX) as listener:
         async with Tasks() as tasks:
@@ -52,7 +50,7 @@ async def telling_settings(
             yield
 
 
-def _flags_of(settings: Settings, key: FleetKey, address: Address) -> dict[str, list[str]]:
+def _flags_of(settings: Settings, address: Address) -> dict[str, list[str]]:
     """The settings that commands need to reach the fleet and to check the node, as flags."""
     paths = {
         "data": settings.data,
@@ -62,9 +60,6 @@ def _flags_of(settings: Settings, key: FleetKey, address: Address) -> dict[str, 
         "tls-key": settings.tls_key,
     }
     return {
-        "fleet-key": [key.text],
-        "profile": [settings.profile],
-        "signed-requests": ["yes" if settings.signed_requests else "no"],
         "listen": [str(address)],
         "join": list(map(str, settings.join)),
         "trust": list(map(str, settings.trust)),

@@ -9,7 +9,6 @@ from pathlib import Path
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import bound
 from strew.api.formats.values import CheckReport, PriorityRequest
-from strew.client.access import member_key
 from strew.client.deadlines import Deadline
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.temp_folder import size_of_input, temporary_folder
@@ -23,7 +22,7 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
 from strew.client.push.tracker_steps import Deliver, Delivered
 from strew.client.push.unfinished import require_not_shorter
-from strew.client.push.upload import UPLOADING, is_intact_at, upload
+from strew.client.push.upload import is_intact_at, upload
 from strew.client.remote_sources import Import
 from strew.client.source_addresses import name_in
 from strew.content.digest import ArtifactId
@@ -126,11 +125,7 @@ async def local_source(
     tracker, name, signatory, out = to.tracker, to.name, to.signatory, to.out
 
     async def allowed(path: Path, size_bytes: int) -> CheckReport:
-        async def ask() -> CheckReport:
-            report = await check(tracker, name, path, size_bytes, signatory)
-            await member_key(settings, tracker, UPLOADING)
-            return report
-
+        ask = partial(check, tracker, name, path, size_bytes, signatory)
         return await retrying(ask, *to.restarts())
 
     source = request.source

@@ -22,7 +22,7 @@ import msgspec
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import StoppingError
 from strew.api.formats.values import ProbeRequest, TransferReport
-from strew.client.access import member_key
+from strew.client.access import needs_publish_token
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
 from strew.client.keyring import keyring_for
@@ -142,10 +142,10 @@ async def publishing_process(
         from strew.agent.roles.guest import open_guest
 
     settings = msgspec.structs.replace(settings, listen=listen_towards(client.address))
-    key = await member_key(settings, client, UPLOADING)
-    trackers = dict.fromkeys((client.address, *settings.at))
-    keyring = keyring_for(settings, key, settings.token or "", *trackers)
-    async with open_guest(settings, store, key, keyring) as agent:
+    keyring = keyring_for(settings, *dict.fromkeys((*settings.at, client.address)))
+    if not await keyring.certify(client.address):
+        raise needs_publish_token(UPLOADING)
+    async with open_guest(settings, store, keyring) as agent:
         # if the origin is elsewhere, nodes of this machine download from this process
         is_limited = agent.buckets.up.limited
         agent.port.exempts_own_machine = is_limited and await is_elsewhere(client.address)

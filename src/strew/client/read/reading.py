@@ -105,16 +105,10 @@ class _Pool:
         """Clients for a fleet. They are made anew now and then, as certificates get renewed."""
         settings = access.settings
         files = settings.tls_ca, settings.tls_cert, settings.tls_key
-        kind = (
-            access.key,
-            access.fleet,
-            settings.token,
-            settings.profile,
-            *files,
-        )
+        kind = access.fleet, settings.at, settings.token, settings.data, *files
         known = self._clients.get(kind)
         if known is None or clocks.monotonic_s() > known[1]:
-            known = access.unopened_clients(), clocks.monotonic_s() + HOLDERS_FOR_S
+            known = access.unopened_clients(anew=True), clocks.monotonic_s() + HOLDERS_FOR_S
             known[0].session = self._owner.session
             self._clients[kind] = known
         return known[0]
@@ -179,7 +173,7 @@ async def locate(settings: Settings, reference: Reference, found: Found | None =
     Raises StrewError."""
     access = Access.of(settings, reference)
     found = found or await find_version(access, reference)
-    await access.borrow_key()
+    await access.certify()
     cache_key = access.fleet, found.artifact
     known = _memory.artifacts.get(cache_key)
     if known is None:
@@ -193,16 +187,15 @@ async def locate(settings: Settings, reference: Reference, found: Found | None =
 
 
 async def find_on_disk(located: Located, entry_index: int) -> OnDisk | None:
-    """Where a regular file is on this machine, unchanged since it was verified. Only the fleet key
-    can check what a node says of that."""
+    """Where a regular file is on this machine, unchanged since it was verified."""
     manifest, access = located.manifest, located.access
     downloaded = partial(downloaded_file, access.settings.data, manifest, entry_index)
-    if (found := await in_thread(downloaded)) is None and access.key is not None:
+    if (found := await in_thread(downloaded)) is None and access.is_peer:
         nodes = access.own_nodes() or dict.fromkeys(
             filter(is_local, await located.reader().holders())
         )
         path = manifest.entries[entry_index].path
-        found = await place_at(map(located.client, nodes), access.key, manifest.id, path)
+        found = await place_at(map(located.client, nodes), manifest.id, path)
     return found or await in_thread(partial(downloaded, may_read=True))
 
 

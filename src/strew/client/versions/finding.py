@@ -85,7 +85,7 @@ async def find_version(access: Access, reference: Reference) -> Found:
 
     async def ask(client: NodeClient) -> Found:
         found = await _current(client, str(name), access) if is_current(str(name)) else None
-        return found or await resolve_trusted(client, name, access.settings, access.own_key)
+        return found or await resolve_trusted(client, name, access.settings)
 
     return await ask_fleet(access, ask)
 
@@ -134,7 +134,7 @@ async def _current(client: NodeClient, pattern: str, access: Access) -> Found | 
     if not found:
         return None
     reference, record = max(found, key=lambda current: rank(current.record))
-    await require_trusted(record, access.settings, access.own_key)
+    await require_trusted(record, access.settings)
     return Found(record.artifact, reference, record)
 
 
@@ -143,7 +143,7 @@ async def _position(access: Access, names: NameIndex, name: str) -> Position:
     if not has_waves(names, name):
         return NOWHERE
     async with access.clients() as clients:
-        for _, node in await access.snapshots(clients, nodes_here(access.key)):
+        for _, node in await access.snapshots(clients, nodes_here(access.settings)):
             if node.deployment is not None and takes_part(node.follows, names, name):
                 position = Position(node.deployment.wave, number_of(PeerId(node.id)))
                 _positions[access.fleet, name] = position
@@ -165,8 +165,8 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
             return await _manifest_at_own_node(access, found)
         raise outage
 
-    await access.borrow_key()  # all that downloads begins here
-    if access.sources and access.key is not None:  # it also finds out whether they have it
+    await access.certify()  # all that downloads begins here
+    if access.sources and access.is_peer:  # it also finds out whether they have it
         raw = await _manifest_at_own_node(access, found)
     elif known := await in_thread(remembered_manifest, access.settings.data, found.artifact):
         raw = known

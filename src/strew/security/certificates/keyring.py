@@ -8,6 +8,7 @@ renewal interrupts nothing.
 
 from __future__ import annotations
 
+import hmac
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -28,13 +29,13 @@ From this version on OpenSSL chooses, so that its post-quantum key exchange is n
 
 
 class _NamedConnection(ssl.SSLObject):
-    host = ""
+    hosts: tuple[str, ...] = ()
 
     def do_handshake(self) -> None:
         super().do_handshake()
         shown: Any = self.getpeercert()
         names = {_canonical(name) for _, name in shown.get("subjectAltName", ())}
-        if names and names.isdisjoint((TRACKER_HOST, _canonical(self.host))):
+        if names and names.isdisjoint((TRACKER_HOST, *map(_canonical, self.hosts))):
             reason = "it belongs to a node at another address; name a node by its IP address"
             error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, reason)
             error.verify_code, error.verify_message = 0, reason
@@ -48,7 +49,8 @@ def _canonical(host: str) -> str:
 class Keyring:
     """Holds the certificates of a process, and builds its TLS contexts. `pin` identifies the
     authority (strew.security.access.tokens). `holder` is whose certificate `certify` will give.
-    `recheck` asks the tracker about that holder, and raises its refusal. If the own certificate
+    `recheck` asks the tracker about that holder, and raises its refusal. `fall_back` gives another
+    certificate for a fleet that does not know the authority of this one. If the own certificate
     `is_hand_made`, the process takes nothing without TLS, and no client without a certificate."""
 
     def __init__(
@@ -59,6 +61,7 @@ class Keyring:
         holder: Certified | None = None,
         certify: Certify | None = None,
         recheck: Certify | None = None,
+        fall_back: Certify | None = None,
         is_hand_made: bool = False,
         new_context: Callable[[int], ssl.SSLContext] = ssl.SSLContext,
     ) -> None:
@@ -69,12 +72,13 @@ class Keyring:
         """The own certificate."""
         self.authority = ""
         """The certificate of the pinned authority in PEM, once it is known."""
-        self._certify, self._recheck = certify, recheck
+        self._certify, self._recheck, self._fall_back = certify, recheck, fall_back
         self._new_context = new_context
         self._own: ssl.SSLContext | None = None
         self._client: ssl.SSLContext | None = None
-        self._named: dict[str, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
-        """By host: the client context at that time, and the one that checks the host."""
+        self._issuer_client: ssl.SSLContext | None = None
+        self._named: dict[tuple[str, ...], tuple[ssl.SSLContext, ssl.SSLContext]] = {}
+        """By hosts: the client context at that time, and the one that checks the hosts."""
         if files is not None:
             self.use(files)
 
@@ -86,6 +90,12 @@ class Keyring:
         # the gate admits tokens without a certificate
         own.verify_mode = ssl.CERT_REQUIRED if self._needs_certificate else ssl.CERT_OPTIONAL
         self._own, self._client, self.files = own, self._client_context(pem), pem
+        self._issuer_client = None
+
+    @staticmethod
+    def check(pem: TlsBytes) -> None:
+        """Raises ConfigurationError if the parts of a certificate do not fit together."""
+        Keyring()._context(ssl.PROTOCOL_TLS_CLIENT, pem)
 
     def admit_applicants(self) -> None:
         """Take clients without a certificate also with a hand-made one, so that they can enrol."""
@@ -94,7 +104,7 @@ class Keyring:
 
     def trust(self, authority: str) -> None:
         """Accept the certificates of the authority that has the pin."""
-        self.authority, self._client = authority, None
+        self.authority, self._client, self._issuer_client = authority, None, None
 
     async def certify(self, address: Address) -> bool:
         """Get a certificate for the fleet at an address, unless there is one. Returns whether
@@ -102,6 +112,14 @@ class Keyring:
         if self.files is None and self._certify and (files := await self._certify(address)):
             self.use(files)
         return self.files is not None
+
+    async def fall_back(self, address: Address) -> bool:
+        """Take another certificate, as the process at an address is of another authority. Returns
+        whether there was one. Raises DeniedError with the reason why there is none."""
+        if self._fall_back is None or not (files := await self._fall_back(address)):
+            return False
+        self.use(files)
+        return True
 
     async def recheck(self, address: Address) -> bool:
         """Find out why the process at an address has closed a connection without an answer. Raises
@@ -123,6 +141,11 @@ class Keyring:
         self.use(files)
         return True
 
+    def secret(self, label: bytes) -> bytes:
+        """32 bytes that only this process can compute."""
+        assert self.files is not None
+        return hmac.digest(self.files.key, b"strew process 1\0" + label, "sha256")
+
     # --- contexts --------------------------------------------------------------------------------
 
     @property
@@ -138,24 +161,32 @@ class Keyring:
             self._client = self._client_context(self.files)
         return self._client
 
-    def client_for(self, host: str) -> ssl.SSLContext:
+    def client_for(self, *hosts: str) -> ssl.SSLContext:
         """The TLS context for an address that a person has named. The certificate must be that of
-        a tracker, or have been issued for that address, so that no node can answer in their
-        place."""
-        if self._named.get(host, (None,))[0] is not self.client:
+        an issuer, or name one of these hosts, so that no node can answer in their place."""
+        if self._named.get(hosts, (None,))[0] is not self.client:
             context = self._client_context(self.files)
-            context.sslobject_class = type("Named", (_NamedConnection,), {"host": host})
-            self._named[host] = self.client, context
-        return self._named[host][1]
+            context.sslobject_class = type("Named", (_NamedConnection,), {"hosts": hosts})
+            self._named[hosts] = self.client, context
+        return self._named[hosts][1]
+
+    @property
+    def issuer_client(self) -> ssl.SSLContext:
+        """The TLS context for a token, to be used with the server name TRACKER_HOST. It accepts
+        only an issuer of the pinned authority."""
+        if self._issuer_client is None:
+            self._issuer_client = context = self._client_context(self.files)
+            context.check_hostname, context.hostname_checks_common_name = True, False
+        return self._issuer_client
 
     @property
     def checking_client(self) -> ssl.SSLContext:
         """`client_for` any address, with hand-made certificates: they must name that address."""
-        if self._named.get("", (None,))[0] is not self.client:
+        if self._named.get((), (None,))[0] is not self.client:
             context = self._client_context(self.files)
             context.check_hostname = True
-            self._named[""] = self.client, context
-        return self._named[""][1]
+            self._named[()] = self.client, context
+        return self._named[()][1]
 
     def _client_context(self, files: TlsBytes | None) -> ssl.SSLContext:
         context = self._context(ssl.PROTOCOL_TLS_CLIENT, files)
