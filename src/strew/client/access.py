@@ -36,7 +36,11 @@ from strew.settings.settings import Settings
 
 OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
 
-SI_T = TypeVar("_T")
+SILENT_S: Final = 60.0
+"""How long this machine answers in place of trackers that have not answered in time. Lower: a
+program that opens many files waits more often; higher: it returns to the tracker later."""
+
+_T = TypeVar("_T")
 
 _silent: BoundedMap[tuple[Address, ...], tuple[float, StrewError]] = BoundedMap(64)
 """Until when these trackers are asked last, and their error."""

@@ -47,8 +47,7 @@ DATABASE_PAUSES = Backoff(1.0, 1.0)
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
-    """Read the key of --sign-with; None if the process at --at signs. The signing key of a fleet key signs
-    beside it."""
+    """Read the key of --sign-with; None if the process at --at signs."""
     if settings.sign_with is None:
         return None
     from strew.agent.trust.trusting import signatory_of

@@ -27,7 +27,6 @@ from strew.security.access.tokens import id_of, may_get_key
 from strew.security.certificates.identity import TRACKER_HOST
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.refusals import (
-    is_of_another_host,
     is_of_unknown_authority,
     is_plain_answer,
 )
@@ -38,6 +37,9 @@ AUTHORITY_BYTES_MAX = 64 << 10
 SERVERS_MAX = 10_000
 """Processes remembered, 0.3 kB each. Lower: a large fleet's members are asked again; higher:
 memory."""
+
+_OTHER_HOST = 62
+"""X509_V_ERR_HOSTNAME_MISMATCH."""
 
 _UNNUMBERED_HEADER = "Replay-Nonce"
 """The header by which a strew without a protocol number differs from other servers."""
@@ -194,7 +196,7 @@ class Negotiator:
                 raise _of_another_fleet(address, token)
             if address in self._trackers and await keyring.fall_back(address):
                 return
-        elif is_of_another_host(error):
+        elif _is_of_another_host(error):
             if token:
                 self._nodes[address] = None
                 return
@@ -243,6 +245,11 @@ def _without_pin(address: Address, token: str) -> DeniedError:
         "fleet with hand-made certificates, or its end is mistyped",
         hint="make a new one with 'strew token new', or give --tls-ca, --tls-cert and --tls-key",
     )
+
+
+def _is_of_another_host(error: aiohttp.ClientConnectorError) -> bool:
+    """Whether the other end has shown a valid certificate that lacks the expected server name."""
+    return getattr(getattr(error, "certificate_error", None), "verify_code", 0) == _OTHER_HOST
 
 
 def is_cut_off(error: aiohttp.ClientConnectionError) -> bool:
