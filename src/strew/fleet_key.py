@@ -1,4 +1,4 @@
-"""The fleet key, a secret shared by all processes of a fleet, and the credentials derived from it.
+"""The secret of an operator or of a ticket, and the roles of HTTP.
 
 Each derived value is an HMAC-SHA256 (RFC 2104) with its own label, so neither the key nor another
 value can be computed from it. Each part of the input is preceded by its length, so that different
@@ -8,66 +8,48 @@ parts never give the same input.
 import hashlib
 import hmac
 import re
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError
 
 SECRET_BYTES = 32
 """256 bits, the security level of HMAC-SHA256."""
 
-TOKEN_CHARS_MAX = 128
-"""Longer credentials are rejected without comparing them. Valid ones have 66 to 72 characters."""
-
 _DOMAIN = b"strew fleet 1"
 _SECRET_TEXT = re.compile(r"[0-9a-f]{64}\Z")
+_HOW_TO_MAKE = "use the key of this fleet; 'openssl rand -hex 32' makes one for a new fleet"
 
 
 class Role(IntEnum):
-    """What a credential allows on HTTP. Roles do not include each other: each route lists the roles
-    it admits."""
+    """What a credential allows on HTTP. Roles do not include each other: a credential has several,
+    and a route needs one."""
 
     READ = 1
     """Read status. For dashboards and monitoring."""
-    NODE = 2
-    """Be a node: announce, listen, and control the node's own process."""
-    PUBLISH = 3
+    GUEST = 2
+    """Take part in a transfer. Every certificate has this role, and no token."""
+    NODE = 3
+    """Be a member: gossip, and get what members share. Only a machine's certificate has it."""
+    PUBLISH = 4
     """Upload manifests and publish names."""
-    ADMIN = 4
-    """Create and revoke tokens. Not derived from the fleet key; see
-    strew.security.access.tokens."""
-    JOIN = 5
-    """Get the fleet key, once. No route admits it: joining has its own protocol."""
-
-
-LETTER: Mapping[Role, str] = {Role.READ: "r", Role.NODE: "n", Role.PUBLISH: "p"}
-"""Roles derived from the fleet key, as written in tokens and signatures."""
+    ADMIN = 5
+    """Create and revoke tokens, and evict machines."""
 
 
 @dataclass(frozen=True, slots=True)
 class FleetKey:
-    """The secret of a fleet. It does not appear in a repr."""
+    """A secret from which an authority follows. It does not appear in a repr."""
 
     secret: bytes = field(repr=False)
-    _tokens: dict[Role, str] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        """Derive the role tokens once: they are compared on every request.
-
-        Raises ConfigurationError if the secret is not 32 bytes.
-        """
+        """Raises ConfigurationError if the secret is not 32 bytes."""
         if len(self.secret) != SECRET_BYTES:
             raise ConfigurationError(
                 f"fleet key has {len(self.secret)} bytes; it must have {SECRET_BYTES}",
-                hint="use the key that `strew serve` printed",
+                hint=_HOW_TO_MAKE,
             )
-        tokens = {
-            role: f"{letter}." + self.proof(b"token", letter.encode()).hex()
-            for role, letter in LETTER.items()
-        }
-        object.__setattr__(self, "_tokens", tokens)
 
     @classmethod
     def parse(cls, text: str) -> "FleetKey":
@@ -79,7 +61,7 @@ class FleetKey:
         if _SECRET_TEXT.match(digits) is None:
             raise ConfigurationError(
                 f"fleet key of {len(digits)} characters; it must be 64 hex digits",
-                hint="use the key that `strew serve` printed, or its key file",
+                hint=_HOW_TO_MAKE,
             )
         return cls(bytes.fromhex(digits))
 
@@ -93,63 +75,12 @@ class FleetKey:
         return self.proof(b"fingerprint").hex()[:16]
 
     def proof(self, role: bytes, *parts: bytes) -> bytes:
-        """HMAC-SHA256 of `parts` under the label `role`, 32 bytes.
-
-        In a challenge, the parts must contain both nonces and the direction. Otherwise a side's
-        answer could be replayed to it.
-        """
+        """HMAC-SHA256 of `parts` under the label `role`, 32 bytes."""
         mac = hmac.new(self.secret, _DOMAIN, hashlib.sha256)
         for part in (role, *parts):
             mac.update(len(part).to_bytes(8, "big"))
             mac.update(part)
         return mac.digest()
-
-    def proves(self, claimed: bytes, role: bytes, *parts: bytes) -> bool:
-        """Whether `claimed` is the proof of `parts`, in constant time."""
-        return hmac.compare_digest(claimed, self.proof(role, *parts))
-
-    def viewer_token(self) -> str:
-        """Bearer token of Role.READ."""
-        return self._tokens[Role.READ]
-
-    def node_token(self) -> str:
-        """Bearer token of Role.NODE."""
-        return self._tokens[Role.NODE]
-
-    def publish_token(self) -> str:
-        """Bearer token of Role.PUBLISH."""
-        return self._tokens[Role.PUBLISH]
-
-    def request_secret(self, role: Role) -> bytes:
-        """The key with which members sign requests for a role; see
-        strew.security.access.signing."""
-        return self.proof(b"request", LETTER[role].encode())
-
-    def read_token(self, artifact: ArtifactId) -> str:
-        """A token that can read only the files of this artifact, for links to them."""
-        return "f." + self.proof(b"files", artifact.encode()).hex()
-
-    def reads(self, token: str, artifact: ArtifactId) -> bool:
-        """Whether a token can read the files of an artifact: its read token, or a node's token."""
-        own = same_text(token, self.read_token(artifact))
-        node = same_text(token, self._tokens[Role.NODE])
-        return own or node
-
-    def role_of(self, token: str) -> Role | None:
-        """The role of a bearer token, if it has one. Compares with all of them, in constant
-        time."""
-        found: Role | None = None
-        for role, expected in self._tokens.items():
-            if same_text(token, expected):
-                found = role
-        return found
-
-
-def same_text(given: str, expected: str) -> bool:
-    """Compare a credential in constant time."""
-    if len(given) > TOKEN_CHARS_MAX:
-        return False
-    return hmac.compare_digest(given.encode("utf-8", "surrogatepass"), expected.encode())
 
 
 def bearer_of(authorization: str) -> str:

@@ -26,8 +26,17 @@ from strew.api.server.gate import Handler
 from strew.api.server.responses import condition_status
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, NotFoundError
-from strew.fleet_key import FleetKey
-from strew.security.access.links import LINK, SessionAnswer, SessionRequest, is_open, session_token
+from strew.security.access.links import (
+    LINK,
+    SESSION,
+    SESSION_S,
+    SessionAnswer,
+    SessionRequest,
+    is_open,
+    make_link,
+    maker_in,
+)
+from strew.security.certificates.keyring import Keyring
 
 PAGE: Final = "index.html"
 
@@ -76,20 +85,22 @@ def assets() -> Mapping[str, Asset]:
     return dict(_found(Path(__file__).with_name("static"), ""))
 
 
-def handlers(key: FleetKey) -> dict[str, Handler]:
+def handlers(keyring: Keyring) -> dict[str, Handler]:
     """The handlers of the dashboard, by operation (strew.security.access.routes)."""
     known = assets()
 
     async def session(request: web.Request) -> web.Response:
-        """Exchange the token of a printed link for a session token."""
+        """Exchange the token of a printed link for a session token, which ends with the
+        same token as the link."""
         body = await body_of(request, SESSION_BYTES_MAX)
         session = decoded(body, _session_decoder, "request for a session")
-        if not is_open(key, LINK, session.link, clocks.unix_s()):
+        if not is_open(keyring, LINK, session.link, clocks.unix_s()):
             raise DeniedError(
                 "this link has expired: links are valid for a day",
                 hint="run 'strew token new --role read' on that machine for a new token",
             )
-        answer = SessionAnswer(session_token(key, clocks.unix_s()))
+        ends_s = clocks.unix_s() + SESSION_S
+        answer = SessionAnswer(make_link(keyring, SESSION, maker_in(session.link), ends_s))
         return web.Response(body=msgspec.json.encode(answer), content_type="application/json")
 
     async def page(request: web.Request) -> web.Response:

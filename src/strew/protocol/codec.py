@@ -75,7 +75,8 @@ SLOW_RUN_S = 1.0
 chunks then count as they arrive."""
 
 TYPE_HELLO = 0x01
-TYPE_PROOF = 0x02
+TYPE_READY = 0x02
+"""The dialler has accepted the listener's HELLO. It has no body."""
 TYPE_REFUSAL = 0x03
 """The answer to a HELLO of another protocol, with the listener's `Build.text`."""
 TYPE_CHUNK = 0x40
@@ -151,11 +152,12 @@ class ChunkHeader(NamedTuple):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The first message of each side. Its exact bytes are part of both proofs.
+    """The first message of each side.
 
     `session` pairs the control and the data connection of one dial; `epoch` is new at each start of
     the process; `port` is where the sender listens, 0 if nowhere. If both sides of a data
-    connection with TLS say `takes_plain_payload`, its frames are not encrypted.
+    connection with TLS say `takes_plain_payload`, its frames are not encrypted. Else their keys
+    follow from both `nonce`.
     """
 
     protocol: int

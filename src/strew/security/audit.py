@@ -44,7 +44,6 @@ Event = Literal[
     "join",
     "member",
     "certificate",
-    "fleet-key",
     "evicted",
     "state",
     "authority",

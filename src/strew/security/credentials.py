@@ -1,129 +1,163 @@
-"""Checks the credentials of HTTP requests: bearer tokens and signatures."""
+"""Decides what a bearer token, a certificate or the token of an address allows."""
 
 from __future__ import annotations
 
-import hmac
-import secrets
-from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+import ssl
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
 
 from strew import clocks
-from strew.fleet_key import LETTER, FleetKey, Role, bearer_of
-from strew.security.access.links import SESSION, is_open
-from strew.security.access.node_tokens import derive, salt_of
-from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, encrypt_secret, read
-from strew.security.access.tokens import Fault, Grant, Tokens, id_of, is_token, verifier_of
+from strew.fleet_key import Role
+from strew.security.access.links import (
+    BY_CERTIFICATE,
+    BY_TOKEN,
+    LINK_S,
+    SESSION,
+    is_open,
+    make_link,
+    maker_in,
+)
+from strew.security.access.node_tokens import check_at_node
+from strew.security.access.tokens import Fault, Grant, Record, Tokens, is_token
+from strew.security.certificates.identity import Certified, expiry_of
+from strew.security.certificates.keyring import Keyring
 from strew.security.vault import Vault
 
-AUTHORIZATION: Final = "Authorization"
-
-
-class Shown(NamedTuple):
-    """What a request has proved, and its signature if it is signed."""
-
-    grant: Grant
-    signed: Signed | None = None
-    secret: bytes = b""
-    """The key of the signature."""
-
-    def encrypt(self, text: str) -> bytes:
-        """Encrypt a secret for the sender of this request."""
-        assert self.signed is not None
-        return encrypt_secret(self.secret, self.signed.mac, text)
+_READ: Final = frozenset((Role.READ,))
+_GUEST: Final = _READ | {Role.GUEST}
+_MACHINE: Final = _GUEST | {Role.NODE}
 
 
 class Credentials:
-    """Credentials that a process accepts: those derived from the fleet key, and the tokens in its
-    vault. If `strict`, publishing needs a token. At a node, `readers` returns the tokens of its
-    trackers (strew.security.access.node_tokens)."""
+    """The credentials that a process accepts: the certificates that have passed its `keyring`, the
+    tokens in its `vault`, and what it has made for addresses. At a node, `readers` returns the read
+    tokens of the issuers (strew.security.access.node_tokens)."""
 
     def __init__(
         self,
-        key: FleetKey,
+        keyring: Keyring,
         vault: Vault | None = None,
-        *,
-        strict: bool = False,
-        clock: Callable[[], float] = clocks.monotonic_s,
         readers: Callable[[], Tokens] | None = None,
     ) -> None:
-        self._readers = readers
-        self.salt = salt_of(key) if readers is not None else ""
-        """The salt of derived verifiers; empty if they are not accepted."""
-        self._key = key
+        self._keyring = keyring
         self._vault = vault
-        self._strict = strict
-        self._clock = clock
-        self._nonces = Nonces(lambda: secrets.token_hex(16), clock())
-        self._roles = {letter: (role, key.request_secret(role)) for role, letter in LETTER.items()}
+        self._readers = readers
+        self.salt = ""
+        """The salt of the node forms of tokens; empty while they are not accepted."""
 
-    def nonce(self) -> str:
-        """The nonce for the next signed request."""
-        return self._nonces.current(self._clock())
+    def _now(self) -> float:
+        return self._vault.now() if self._vault is not None else clocks.unix_s()
 
-    def check(self, method: str, target: str, headers: Mapping[str, str]) -> Shown | Fault:
-        """Check the credential in a request's headers."""
-        if SIGNATURE not in headers:
-            found = self.bearer(bearer_of(headers.get(AUTHORIZATION, "")))
-            return found if isinstance(found, Fault) else Shown(found)
-        signed = read(method, target, headers)
-        if signed is None:
-            return Fault.UNREADABLE
-        secret = b""
-
-        def proves(known: bytes) -> bool:
-            nonlocal secret
-            secret = known
-            if self.salt and not signed.proves(known):  # the client cannot know who made its token
-                secret = derive(known, self.salt)
-            return signed.proves(secret)
-
-        granted = self._granted(signed.key_id, proves)
-        if isinstance(granted, Fault):
-            return granted
-        freshness = self._nonces.take(signed, self._clock())
-        if freshness is Freshness.FRESH:
-            return Shown(granted, signed, secret)
-        return Fault.STALE if freshness is Freshness.STALE else Fault.REPEATED
-
-    def names_token(self, method: str, target: str, headers: Mapping[str, str]) -> bool:
-        """Whether a request claims a token, and not the fleet key. Nothing is checked."""
-        return self.token_named(method, target, headers) is not None
-
-    def token_named(self, method: str, target: str, headers: Mapping[str, str]) -> str | None:
-        """The id of the token that a request claims, if it claims one. Nothing is checked."""
-        if SIGNATURE not in headers:
-            bearer = bearer_of(headers.get(AUTHORIZATION, ""))
-            return id_of(bearer) if is_token(bearer) else None
-        signed = read(method, target, headers)
-        return signed.key_id if signed is not None and signed.key_id not in self._roles else None
+    # --- tokens ----------------------------------------------------------------------------------
 
     def bearer(self, token: str) -> Grant | Fault:
         """Check a bearer token."""
-        role = self._key.role_of(token)
-        if role is not None:
-            return self._member(role)
-        if token.startswith(SESSION) and is_open(self._key, SESSION, token, clocks.unix_s()):
-            return Grant(Role.READ)
+        if is_open(self._keyring, SESSION, token, self._now()):
+            maker = self._grant_of(maker_in(token))
+            return maker if isinstance(maker, Fault) else Grant(_READ, "read", maker.by)
         if not is_token(token):
             return Fault.UNKNOWN
         found = self._vault.check(token) if self._vault is not None else Fault.UNKNOWN
-        if found is not Fault.UNKNOWN:
-            return found
-        derived = derive(verifier_of(token), self.salt)
-        return self._reader(id_of(token), lambda kept: hmac.compare_digest(derived, kept))
+        if found is Fault.UNKNOWN and self._readers is not None and self.salt:
+            found = check_at_node(self._readers(), token, self.salt, self._now())
+            # the list of another issuer may not have a revocation of this one yet
+            return found if isinstance(found, Fault) else self._grant_of(found.by)
+        return found
 
-    def _granted(self, key_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
-        if key_id in self._roles:
-            role, secret = self._roles[key_id]
-            return self._member(role) if proves(secret) else Fault.UNKNOWN
-        found = self._vault.grant(key_id, proves) if self._vault is not None else Fault.UNKNOWN
-        return self._reader(key_id, proves) if found is Fault.UNKNOWN else found
+    def _record_of(self, token_id: str) -> Record | None:
+        record = self._vault.record(token_id) if self._vault is not None else None
+        if record is None and self._readers is not None:
+            return self._readers().record(token_id)
+        return record
 
-    def _reader(self, token_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
-        if self._readers is None:
+    def _grant_of(self, token_id: str) -> Grant | Fault:
+        """What a token allows whose holder has proved itself in another way."""
+        record = self._record_of(token_id)
+        return record.grant(self._now()) if record is not None else Fault.REVOKED
+
+    # --- certificates ----------------------------------------------------------------------------
+
+    def certificate(self, certified: Certified, tls: ssl.SSLObject) -> Grant | Fault:
+        """What the certificate of a connection allows. TLS has checked its authority, and refuses
+        it once this process knows of an eviction or a revocation."""
+        roles = _MACHINE if certified.is_node else _GUEST
+        kind = "node" if certified.is_node else "user"
+        if certified.token and (self._record_of(certified.token) or self._is_issuer):
+            token = self._grant_of(certified.token)
+            if isinstance(token, Fault):
+                return token
+            kind = token.kind
+        if (certified.publishes or certified.is_issuer) and self._is_of_present_authority(tls):
+            roles |= {Role.PUBLISH}
+        return Grant(roles, kind, certified.digits, ",".join(certified.reads), downloads=True)
+
+    @property
+    def _is_issuer(self) -> bool:
+        """Whether this process has the records of all tokens."""
+        files = self._keyring.files
+        return self._vault is not None and files is not None and _is_of_issuer(files.chain)
+
+    def _is_of_present_authority(self, tls: ssl.SSLObject) -> bool:
+        """Whether a connection's certificate may publish if it says so. The connection may be older
+        than the authority, and a hand-made authority does not know what strew reads from a name."""
+        files, shown = self._keyring.files, tls.getpeercert(binary_form=True)
+        return not self._keyring.is_hand_made and bool(files and _has_issued(files.ca, shown))
+
+    # --- addresses -------------------------------------------------------------------------------
+
+    def dashboard_token(self, kind: str) -> str:
+        """A token for the dashboard that lasts a day, and ends with the one in `admin.token`."""
+        assert self._vault is not None
+        own = [r for r in self._vault.records() if r.is_owners and r.owner == self._vault.owner]
+        maker = max(own, key=lambda record: (not record.revoked_s, record.made_s))
+        return make_link(self._keyring, kind, maker.id, self._now() + LINK_S)
+
+    def address_token(
+        self, grant: Grant, tls: ssl.SSLObject | None, artifact: str, ended_s: float
+    ) -> str:
+        """A token that opens the files of one artifact for as long as the caller's credential is
+        valid. `ended_s` is when the holder of that was last evicted."""
+        if self._record_of(grant.by) is not None:
+            return make_link(self._keyring, BY_TOKEN, grant.by, 0, artifact.encode())
+        assert tls is not None
+        ends_s = 0.0 if Role.NODE in grant.roles else expiry_of(tls)
+        about = self._about_certificate(artifact, ended_s)
+        return make_link(self._keyring, BY_CERTIFICATE, grant.by, ends_s, about)
+
+    def address(self, token: str, artifact: str, ended_s: Callable[[str], float]) -> Grant | Fault:
+        """Check the token in the address of a file."""
+        keyring, maker, now = self._keyring, maker_in(token), self._now()
+        if is_open(keyring, BY_TOKEN, token, now, artifact.encode()):
+            found = self._grant_of(maker)
+            if isinstance(found, Fault):
+                return found
+        elif not is_open(
+            keyring, BY_CERTIFICATE, token, now, self._about_certificate(artifact, ended_s(maker))
+        ):
             return Fault.UNKNOWN
-        found = self._readers().grant(token_id, proves, clocks.unix_s())
-        return found if isinstance(found, Fault) else Grant(Role.READ, found.by, found.scope, True)
+        return Grant(frozenset(), "address", maker, downloads=True)
 
-    def _member(self, role: Role) -> Grant | Fault:
-        return Fault.MEMBER if role is Role.PUBLISH and self._strict else Grant(role)
+    def _about_certificate(self, artifact: str, ended_s: float) -> bytes:
+        """A text that changes when a certificate ends by an eviction, or by a new authority."""
+        files = self._keyring.files
+        return f"{artifact} {ended_s:.3f} ".encode() + (files.ca if files is not None else b"")
+
+
+@lru_cache(maxsize=64)
+def _is_of_issuer(chain: bytes) -> bool:
+    from cryptography import x509  # slow to load
+
+    from strew.security.certificates.parsing import certified_by
+
+    return certified_by(x509.load_pem_x509_certificate(chain)).is_issuer
+
+
+@lru_cache(maxsize=256)
+def _has_issued(authority_pem: bytes, der: bytes) -> bool:
+    from cryptography import x509  # slow to load
+
+    from strew.security.certificates.authority import is_issued_by
+
+    shown = x509.load_der_x509_certificate(der)
+    return is_issued_by(shown, x509.load_pem_x509_certificate(authority_pem))

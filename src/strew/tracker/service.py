@@ -69,15 +69,15 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.addresses import is_routable, parse_ip
 from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Revocation, Successor, Withdrawal
-from strew.security.access.node_tokens import ReadTokens, SharedKey, readers_of, salt_of
+from strew.security.access.node_tokens import ReadTokens, SharedKey, readers_of
 from strew.security.access.tokens import Record
+from strew.security.certificates.keyring import Keyring
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, next_beat, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -192,7 +192,7 @@ class Tracker:
     def __init__(
         self,
         state: StateStore,
-        key: FleetKey,
+        keyring: Keyring,
         clock: Callable[[], float],
         rng: random.Random,
         *,
@@ -241,10 +241,9 @@ class Tracker:
         self._leases = LeaseKeeper(state, self.feed, clock, self._on_silence)
         self._copies = OriginCopies(state.facts, clock)
         self.metrics = CollectorRegistry()
-        self.gate = Gate(key, RequestMetrics(self.metrics), guard, fleet=self.fleet)
+        self.gate = Gate(keyring, RequestMetrics(self.metrics), guard, fleet=self.fleet)
         self.gate.lacking = self._lacking
         self.gate.tokens_changed = self.tokens_changed
-        self._salt = salt_of(key)
         self._readers = ReadTokens()
         self._shared: SharedKey | None = None
         self._readers_from: tuple[str, list[Record]] | None = None
@@ -540,7 +539,7 @@ class Tracker:
         if vault is None or self._readers_from == (issuer, records := vault.records()):
             return
         self._readers_from = issuer, records
-        self._readers = readers_of(records, issuer, self._salt, vault.now(), self._shared)
+        self._readers = readers_of(records, issuer, vault.now(), self._shared)
         if self._readers.version != self.feed.readers:
             self.feed.readers = self._readers.version
             change = ReadersChanged(self._readers.version, spread_of(self.state.node_count()))
@@ -810,8 +809,8 @@ class Tracker:
                 _log.info("signatures renewed", names=len(records))
 
     def _is_own(self, name: Publication) -> bool:
-        """Whether this tracker, or one with its signing key, has published a name. Every member can
-        sign with the member key, so such a name counts only if it was stored here."""
+        """Whether this tracker, or one with its signing key, has published a name. Whoever has the
+        fleet key can sign with the member key, so such a name counts only if it was stored here."""
         signatory = self._keys.signatory
         if name.signatures and not signatory.signed_first(name):
             return False
@@ -825,7 +824,7 @@ class Tracker:
         """Sign names again, and store them. Returns the new records of those that have not changed
         meanwhile. After a restored backup, some names are known by gossip only, and stay so."""
         trusted, pace = [], LoopTurns()
-        for name in names:  # in a locked fleet, the member key no longer counts
+        for name in names:  # the member key may no longer count
             if self._has_own_key(name) or not name.signatures or self._keys.admits(name):
                 trusted.append(name)
             await pace.step()

@@ -29,7 +29,6 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import NotFoundError
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.links.pacing import Pacer
 from strew.net.links.peer import PeerLink
@@ -80,7 +79,6 @@ class Links:
     def __init__(
         self,
         identity: Identity,
-        key: FleetKey,
         driver: Driver,
         store: DiskStore,
         storing: StoreThread,
@@ -89,7 +87,7 @@ class Links:
         repairs: Repairs,
         metrics: AgentMetrics,
         buckets: RateBuckets,
-        keyring: Keyring | None,
+        keyring: Keyring,
         *,
         payload_threads: Threads,
         pacer: Pacer,
@@ -111,7 +109,7 @@ class Links:
         self._repairs = repairs
         self._doubted: dict[int, set[int]] = {}
         """For each swarm in which a check runs, the chunks that wait for the next one."""
-        self.port = Port(identity, key, self, buckets, keyring, payload_threads)
+        self.port = Port(identity, self, buckets, keyring, payload_threads)
         self._pacer = pacer
         pacer.is_small = self._is_small
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)

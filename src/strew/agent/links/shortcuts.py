@@ -102,7 +102,7 @@ class Shortcuts:
 
     def link_up(self, link: PeerLink) -> None:
         """Look at a new link at once, so that it moves before it carries much."""
-        if not (self._may_move and link.is_secured) or link.sockets is None:
+        if not self._may_move or link.sockets is None:
             return
         self._shortcuts.pop((link.host, link.port), None)
         heard = self._heard.pop(link.peer, None)

@@ -1,14 +1,10 @@
 """How a node tells a program on its machine where a verified file is, so that it is read from the
-disk. The proof shows that a member says so, and that the program has found the same file."""
+disk. By the signature the program knows that it has found the same file."""
 
 import os
 
-from strew.content.digest import ArtifactId
-from strew.content.listing import encoded
-from strew.fleet_key import FleetKey
-
 HEADER = "Strew-Place"
-"""The absolute path, percent-encoded, a space, and the proof."""
+"""The absolute path, percent-encoded, a space, and the `signature_text` of the file."""
 
 SOURCE_HEADER = "Strew-Source"
 """The identity of what a ticket shares, as JSON (strew.store.system.identity)."""
@@ -22,7 +18,6 @@ def signature_of(status: os.stat_result) -> Signature:
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
 
 
-def place_proof(key: FleetKey, artifact: ArtifactId, path: str, signature: Signature) -> str:
-    """That the file with this signature is `path` of an artifact, or with none the artifact."""
-    numbers = (b"%d" % number for number in signature)
-    return key.proof(b"place", artifact.encode(), encoded(path), *numbers).hex()
+def signature_text(signature: Signature) -> str:
+    """A signature as it is written in HEADER."""
+    return ",".join(map(str, signature))

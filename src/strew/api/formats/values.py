@@ -81,12 +81,6 @@ AS_ROWS, OF_NAME, OF_MACHINE = "rows", "name", "machine"
 ALL_NAMES: Final = "all"
 """GET the releases: also NAMEs of which no version was activated, if a machine installs them."""
 
-FLEET_STATE: Final = "Strew-Fleet"
-"""A header. With NEEDS_CERTIFICATE it marks a refusal because the fleet is locked; nothing was
-carried out."""
-
-NEEDS_CERTIFICATE: Final = "locked"
-
 DATABASE: Final = "database"
 """GET /readyz of a tracker: status 503 if its database does not answer, even if no other tracker
 has it either."""
@@ -113,7 +107,7 @@ first one that is not here."""
 
 FURTHER_MAX: Final = 16
 
-PACK, BASE, BASE_TOKEN = "pack", "base", "base_token"
+PACK, BASE = "pack", "base"
 """With CHUNK: the fields of `Unpacking`. GET a manifest: the caller takes it packed, also against
 that of the base (strew.packing.manifests)."""
 
@@ -124,11 +118,10 @@ than its chunk is a record."""
 
 class Unpacking(NamedTuple):
     """A reader takes chunks as records. For `rate` see strew.protocol.packing.rate_to_tell. A patch
-    reveals bytes of its base, so it needs the token that opens the files of that."""
+    reveals bytes of its base, so the caller must be allowed to read that."""
 
     rate: int
     base: str = ""
-    base_token: str = ""
 
 
 PLACE: Final = "place"
@@ -163,9 +156,7 @@ class RenewedCertificate(NamedTuple):
 
 
 class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
-    """An artifact. `added_s` is unix time. `held`: a living node is known to have all of it.
-    `files_token` opens its files at every node; it is given to a read token with a scope that asks
-    for this one artifact."""
+    """An artifact. `added_s` is unix time. `held`: a living node is known to have all of it."""
 
     artifact: ArtifactText
     name: str
@@ -176,7 +167,6 @@ class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
     added_s: float
     references: tuple[str, ...]
     held: bool = True
-    files_token: str = ""
 
     @property
     def is_gone(self) -> bool:
@@ -652,17 +642,15 @@ class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     ephemeral: bool = False
 
 
-class FleetKeyAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Answer to GET /api/v1/fleet-key: the key, encrypted for the signer of the request
-    (strew.security.access.signing), or the `reason` why the caller does not get it."""
+class AddressToken(msgspec.Struct, frozen=True):
+    """The value of `token` in the query of /files/ for one artifact. It is valid at the process
+    that has made it, for as long as the credential with which it was asked for."""
 
-    sealed: bytes = b""
-    reason: str = ""
+    token: str
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A token as lists show it. The answer to its creation also has its text: as `token`, or
-    encrypted as `sealed` if the request was signed (strew.security.access.signing)."""
+    """A token as lists show it. The answer to its creation also has its text, as `token`."""
 
     id: str
     role: TokenRole
@@ -686,7 +674,6 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     owner: str = ""
     """The id of the process that has the token in `admin.token`."""
     token: str = ""
-    sealed: bytes = b""
     also: tuple[str, ...] = ()
     """Ids of the tokens that were made with it and revoked with it, in the answer to that."""
 

@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, encrypted_for_caller, limit_of_caller
+from strew.api.server.gate import Gate, Handler, limit_of_caller
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import (
     CONTROL_BODY_BYTES_MAX,
@@ -69,13 +69,10 @@ class AnnounceHandlers:
         return json_response(self._announces.telemetry(telemetry, *_addresses(request)))
 
     async def _readers(self, request: web.Request) -> web.Response:
-        """Answer with the read tokens. They are encrypted if the request is signed, so that nobody
-        on the way reads or adds a token."""
+        """Answer a machine with the read tokens and the shared key."""
         await body_of(request, CONTROL_BODY_BYTES_MAX)
         readers, limit = self._announces.readers(), limit_of_caller()
-        body = msgspec.json.encode(readers if limit is None else readers.within(limit))
-        encrypted = encrypted_for_caller(body.decode())
-        return web.Response(body=encrypted or body, content_type="application/octet-stream")
+        return json_response(readers if limit is None else readers.within(limit))
 
 
 def _addresses(request: web.Request) -> tuple[str, str]:

@@ -1,7 +1,6 @@
-"""Files of artifacts over plain HTTP: Range, strong ETag, for curl, aria2 and browsers.
+"""Files of artifacts over HTTP: Range, strong ETag, for curl, aria2 and browsers.
 
-The token is the artifact's read token, in the query (`token`, as `strew show REF --url` prints it)
-or as a bearer; a node's token opens everything: the gate checks it (strew.security.access.routes).
+The gate checks the caller's credential, or the `token` in the query that `strew show --url` prints.
 A part that is not here yet is answered with 503 and Retry-After. The Python API also asks
 for whole chunks, and for the place of a file on the disk: see CHUNK and PLACE in
 strew.api.formats.values. What is being read is held, so that the next push does not cut a download.
@@ -19,7 +18,6 @@ from collections.abc import (
     Callable,
     Iterable,
     Iterator,
-    Mapping,
     Sequence,
 )
 from itertools import zip_longest
@@ -33,7 +31,6 @@ from strew.api.formats import places
 from strew.api.formats.problem import HttpRefusal
 from strew.api.formats.values import (
     BASE,
-    BASE_TOKEN,
     CHUNK,
     FURTHER,
     FURTHER_MAX,
@@ -41,13 +38,12 @@ from strew.api.formats.values import (
     PACK,
     PLACE,
 )
-from strew.api.server.gate import Handler
+from strew.api.server.gate import Handler, may_also_read
 from strew.api.server.responses import condition_status
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError
-from strew.fleet_key import FleetKey
 from strew.net.encryption.scratch import PIECE_BYTES
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.sockets.limits import ByteRate
@@ -89,7 +85,6 @@ class FileHandlers:
         self,
         store: DiskStore,
         uplink: ByteRate,
-        key: FleetKey,
         arrival: Callable[[ArtifactId, int], Awaitable[None]],
         reading: Callable[[ArtifactId, str, float], contextlib.AbstractContextManager[None]],
         records: Records,
@@ -98,7 +93,6 @@ class FileHandlers:
         artifact for a response to an address, and is told which share of it that has."""
         self._records = records
         self._reading = reading
-        self._key = key
         self._arrival = arrival
         self._store = store
         self._uplink = uplink
@@ -191,7 +185,7 @@ class FileHandlers:
         pieces: list[tuple[int | None, int]] = [
             (manifest.offset(each), manifest.length(each)) for each in indexes
         ]
-        records = await self._packed(request.query, manifest, indexes)
+        records = await self._packed(request, manifest, indexes)
         if any(records):
             lengths = [r.length_bytes if r else n for r, n in zip(records, lengths, strict=True)]
             response.headers[LENGTHS] = ",".join(map(str, lengths))
@@ -200,10 +194,11 @@ class FileHandlers:
         return response
 
     async def _packed(
-        self, query: Mapping[str, str], manifest: Manifest, indexes: list[int]
+        self, request: web.Request, manifest: Manifest, indexes: list[int]
     ) -> list[KeptRecord | None]:
-        """The records of chunks, if the request takes any. A base without its token is ignored.
-        Raises UsageError if the rate is not a number."""
+        """The records of chunks, if the request takes any. A base that the caller may not read
+        is ignored. Raises UsageError if the rate is not a number."""
+        query = request.query
         if (rate := query.get(PACK)) is None:
             return []
         if not _is_number(rate):
@@ -211,7 +206,7 @@ class FileHandlers:
                 f"{PACK}={rate[:20]!a} is not a rate", hint="give whole bytes per second, or 0"
             )
         base = parse_artifact_id(query[BASE]) if BASE in query else None
-        if base is not None and not self._key.reads(query.get(BASE_TOKEN, ""), base):
+        if base is not None and not may_also_read(request, base):
             base = None
         return await self._records(manifest, indexes, _position(rate), base)
 
@@ -236,10 +231,8 @@ class FileHandlers:
                 with contextlib.suppress(OSError):
                     status = place.lstat()
             if status is not None:
-                proof = places.place_proof(
-                    self._key, manifest.id, path, places.signature_of(status)
-                )
-                return f"{quote(os.fsencode(place))} {proof}"
+                signature = places.signature_text(places.signature_of(status))
+                return f"{quote(os.fsencode(place))} {signature}"
         raise NotFoundError(f"{path or manifest.name!r} is not on this disk as it was published")
 
     def _here(

@@ -182,8 +182,6 @@ class FleetHandlers:
             known = _with_stored(await self._fleet.artifacts(), await self._stored()).get(artifact)
         if known is None:
             raise NotFoundError(f"nothing is known of {artifact}")
-        if (limit := limit_of_caller()) is not None and limit.files_token is not None:
-            known["files_token"] = limit.files_token(artifact)
         return json_response(known)
 
     async def _stored(self) -> list[StoredArtifact]:

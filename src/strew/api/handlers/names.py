@@ -15,7 +15,7 @@ from aiohttp import web
 from strew.api.formats.values import DRAFT, REPLACES, ArtifactReport, PublishRequest
 from strew.api.handlers.owners import require_place
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, check_readable, reference_of
+from strew.api.server.gate import Gate, Handler, check_readable, note_sent, reference_of
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
@@ -103,13 +103,15 @@ class NameHandlers:
         artifact = parse_artifact_id(request.match_info["id"])
         raw = await body_of(request, MANIFEST_BYTES_MAX)
         report, is_new = await self._publisher.put_manifest(artifact, raw)
+        note_sent(artifact)
         return json_response(report, status=201 if is_new else 200)
 
     async def _publish(self, request: web.Request) -> web.Response:
         reference = reference_of(request)
         body = await body_of(request, CONTROL_BODY_BYTES_MAX)
         publish = decoded(body, _publish_decoder, "request to publish")
-        check_readable(publish.artifact)  # else a name of its own would show it to the caller
+        if publish.record is None or not is_withdrawn(publish.record):
+            check_readable(publish.artifact)  # else a name of its own would show it to the caller
         if is_history(reference):
             raise UsageError(
                 f"{reference} is kept for the history of {name_of(reference)}",

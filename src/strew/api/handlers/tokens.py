@@ -16,7 +16,7 @@ from strew.api.formats.values import (
     TokenRequest,
 )
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, encrypted_for_caller, shown_by
+from strew.api.server.gate import Gate, Handler, shown_by
 from strew.api.server.loop_turns import LongWorkQueue, encoding_with, send_json
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import decoded
@@ -102,9 +102,6 @@ class TokenHandlers:
             scope=record.scope,
         )
         report = token_report(record, self._vault)
-        sealed = encrypted_for_caller(text)
-        if sealed is not None:
-            return json_response(msgspec.structs.replace(report, sealed=sealed), status=201)
         return json_response(msgspec.structs.replace(report, token=text), status=201)
 
     async def _revoke(self, request: web.Request) -> web.Response:
@@ -142,9 +139,8 @@ class TokenHandlers:
         for token_id in report.revoked:
             self._gate.end_streams(token_id)
             self._gate.note(request, "token-revoked", id=token_id)
-        if report.profile == "strict":  # else the fleet key is replaced, and no record is needed
-            tokens = (reference_for(Revocation, token_id) for token_id in report.revoked)
-            await self._spread(*(reference_for(Eviction, peer) for peer in evicted), *tokens)
+        tokens = (reference_for(Revocation, token_id) for token_id in report.revoked)
+        await self._spread(*(reference_for(Eviction, peer) for peer in evicted), *tokens)
         return json_response(report)
 
     async def _spread(self, *references: str) -> None:

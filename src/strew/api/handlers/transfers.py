@@ -16,7 +16,15 @@ from strew.api.formats.values import (
     VerificationReport,
 )
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
+from strew.api.server.gate import (
+    Gate,
+    Handler,
+    check_readable,
+    named_in,
+    note_sent,
+    port_of,
+    reference_of,
+)
 from strew.api.server.parsing import parse_manifest
 from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
@@ -134,6 +142,7 @@ class TransferHandlers:
         manifest = await parse_manifest(await body_of(request, MANIFEST_BYTES_MAX))
         if manifest.id != artifact:
             raise UsageError(f"the uploaded manifest is not that of {artifact}")
+        note_sent(artifact)
         source = Address(str(request.remote), port_of(request))
         reference = named_in(request) or ""
         report = self._transfers.receive(manifest, source, reference)
@@ -146,8 +155,7 @@ class TransferHandlers:
 
     async def _verify(self, request: web.Request) -> web.Response:
         artifact = parse_artifact_id(request.match_info["id"])
-        await body_of(request, REQUEST_BYTES_MAX)  # the signature covers it
-        check_readable(artifact)
+        await body_of(request, REQUEST_BYTES_MAX)
         return json_response(await self._transfers.verify(artifact))
 
     async def _give_notice(self, request: web.Request) -> web.Response:
@@ -162,7 +170,6 @@ class TransferHandlers:
         artifact = parse_artifact_id(request.match_info["id"])
         body = await body_of(request, REQUEST_BYTES_MAX)
         priority = decoded(body, _priority_decoder, "priority")
-        check_readable(artifact)
         await self._transfers.set_priority(artifact, priority)
         return json_response(priority)
 

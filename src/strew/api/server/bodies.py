@@ -4,8 +4,6 @@ memory, so that a few publishers of large manifests take turns."""
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import hmac
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -14,7 +12,7 @@ from aiohttp import hdrs, web
 from aiohttp.http_exceptions import PayloadEncodingError
 
 from strew.api.formats.problem import HttpRefusal
-from strew.errors import DeniedError, ProtocolError, UnavailableError, UsageError
+from strew.errors import ProtocolError, UnavailableError, UsageError
 
 BODY_WITHIN_S = 30.0
 """A request's body must be here in this time. Lower: a slow publisher of a large manifest fails;
@@ -67,12 +65,9 @@ class MemoryBudget:
 class _Taken:
     """The memory that one request's body has, and what is to be checked when it is here."""
 
-    def __init__(
-        self, budget: MemoryBudget, check: Callable[[], None], digest: bytes | None
-    ) -> None:
+    def __init__(self, budget: MemoryBudget, check: Callable[[], None]) -> None:
         self._budget = budget
         self.check = check
-        self.digest = digest
         self._size_bytes = 0
 
     async def take(self, size_bytes: int) -> None:
@@ -100,15 +95,11 @@ _TAKEN = web.RequestKey("taken", _Taken)
 
 @contextmanager
 def with_budget(
-    request: web.Request,
-    budget: MemoryBudget,
-    check: Callable[[], None],
-    digest: bytes | None = None,
+    request: web.Request, budget: MemoryBudget, check: Callable[[], None]
 ) -> Iterator[None]:
     """Let a request's body take memory, and free that when the block ends. `check` is called when
-    the body is here: much may have changed since its head came. `digest` is the SHA-256 that the
-    body must have."""
-    request[_TAKEN] = taken = _Taken(budget, check, digest)
+    the body is here: much may have changed since its head came."""
+    request[_TAKEN] = taken = _Taken(budget, check)
     try:
         yield
     finally:
@@ -131,20 +122,12 @@ async def body_of(request: web.Request, limit_bytes: int) -> bytes:
         raise _too_large(limit_bytes)
     if size_bytes > SMALL_BYTES and not request.content.is_eof():
         await request[_TAKEN].take(size_bytes)
-    taken = request[_TAKEN]
-    sha256 = hashlib.sha256()
-    body = await _read(request, limit_bytes, sha256.update if taken.digest else _ignore)
-    if taken.digest and not hmac.compare_digest(sha256.digest(), taken.digest):
-        raise HttpRefusal(401, DeniedError.code, "the body is not the one that was signed")
-    taken.check()
+    body = await _read(request, limit_bytes)
+    request[_TAKEN].check()
     return body
 
 
-def _ignore(_piece: bytes) -> None:
-    """Do nothing with a piece: a body that nobody signed is not hashed."""
-
-
-async def _read(request: web.Request, limit_bytes: int, heed: Callable[[bytes], None]) -> bytes:
+async def _read(request: web.Request, limit_bytes: int) -> bytes:
     pieces: list[bytes] = []
     size_bytes = 0
     try:
@@ -152,14 +135,12 @@ async def _read(request: web.Request, limit_bytes: int, heed: Callable[[bytes], 
             body = await request.content.read()
             if len(body) > limit_bytes:
                 raise _too_large(limit_bytes)
-            heed(body)
             return body
         async with asyncio.timeout(BODY_WITHIN_S):
             async for piece in request.content.iter_any():
                 size_bytes += len(piece)
                 if size_bytes > limit_bytes:
                     raise _too_large(limit_bytes)
-                heed(piece)
                 pieces.append(piece)
     except TimeoutError:
         raise HttpRefusal(

@@ -1,10 +1,10 @@
 """Checks before every route: Host header, token, role and rate limit; metrics; error responses.
 
-Which role a route admits stands in strew.security.access.routes, one table for nodes and trackers.
-In a locked fleet, nothing that follows from the fleet key counts without a certificate, because an
-evicted machine still has that key.
+Which role a route needs stands in strew.security.access.routes, one table for nodes and trackers.
+A request proves itself by its bearer token if it has one, and else by its certificate
+(strew.security.credentials). The routes of machines and guests go by the certificate alone.
 
-A request passes here in this order: Host, protocol, lock, credential, budget of its source, role,
+A request passes here in this order: Host, protocol, TLS, credential, budget of its source, role,
 scope, content type, confinement. A right credential is never refused for wrong ones from the same
 address: a rack behind one address stays in the fleet whatever one of its machines does.
 """
@@ -25,10 +25,16 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
-from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT
+from strew.api.formats.values import PORT, AddressToken
 from strew.api.server.bodies import BODIES_BYTES_MAX, MemoryBudget, with_budget
 from strew.api.server.bodies import body_of as body_of  # for handlers
-from strew.api.server.other_protocols import RefusedMachine, machine_in, other_build
+from strew.api.server.other_protocols import (
+    RefusedMachine,
+    headers_for_other_build,
+    machine_in,
+    other_build,
+)
+from strew.api.server.responses import json_response
 from strew.content.digest import parse_artifact_id
 from strew.content.paths import printable
 from strew.content.reference import parse_name
@@ -39,13 +45,12 @@ from strew.errors import (
     StrewError,
     UnavailableError,
     UsageError,
-    see_manual,
 )
-from strew.fleet_key import FleetKey, Role, bearer_of, same_text
+from strew.fleet_key import Role, bearer_of
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.ports.web import WebConnection
-from strew.protocol.addresses import is_same_machine
+from strew.protocol.addresses import is_loopback
 from strew.protocol.envelope import reference_for, subject_in
 from strew.protocol.history import SavedHistory
 from strew.protocol.history_changes import Author
@@ -53,24 +58,16 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol_number import Build, MismatchError
 from strew.security.access.budgets import Budgets
-from strew.security.access.callers import OWN_PROGRAM, AccessMethod, Callers
 from strew.security.access.confinement import OPERATIONS, Confinement
-from strew.security.access.node_tokens import DOWNLOADING, TOKEN_SALT
-from strew.security.access.reading import Limit
-from strew.security.access.routes import (
-    PLAIN_WHEN_LOCKED,
-    POST_TYPES,
-    PUBLISH,
-    Pass,
-    Route,
-    route_of,
-)
-from strew.security.access.signing import REPLAY_NONCE, SIGNATURE
-from strew.security.access.tokens import BY_FLEET_KEY, Fault, Grant, Record, Tokens
+from strew.security.access.links import LINK, maker_in
+from strew.security.access.node_tokens import TOKEN_SALT
+from strew.security.access.reading import KnownArtifacts, Limit
+from strew.security.access.routes import PLAIN, POST_TYPES, Pass, Route, route_of
+from strew.security.access.tokens import Fault, Grant, Record, Tokens, id_of
 from strew.security.audit import AuditLog, Event
-from strew.security.certificates.identity import CERTIFIED, certified_reads
-from strew.security.certificates.refusals import NEEDS_TOKEN
-from strew.security.credentials import Credentials, Shown
+from strew.security.certificates.identity import CERTIFIED, Certified
+from strew.security.certificates.keyring import Keyring
+from strew.security.credentials import Credentials
 from strew.security.vault import Vault
 
 MEMBER_PER_S = 2000.0
@@ -84,11 +81,15 @@ STRANGER_PER_S = 50.0
 STRANGER_BURST = 500
 """Requests from one address with an invalid credential or none, and to unknown paths; those for the
 dashboard's page are counted separately. Health checks are not counted: a supervisor behind a proxy
-is not refused for the requests of others. Lower: nodes with an old key get the reason late; higher:
+is not refused for the requests of others. Lower: clients with an old token get the reason late; higher:
 a flood costs more than its refusal."""
 
 MISMATCHES_LOGGED_MAX = 20_000
 """Hosts that are remembered so that their protocol is logged once."""
+
+RECHECK_S = 1.0
+"""How often the token of an answer that stays open is checked again. Higher: such an answer goes on
+for longer after its token has expired, or was revoked elsewhere."""
 
 SOURCE_UNKNOWN = "unknown"
 """The source address of a connection that was lost meanwhile."""
@@ -102,43 +103,22 @@ _ASK_ANOTHER: Final[dict[str, str]] = {
 }
 """Challenges to a request without a credential, and to one with a wrong one (RFC 6750, section
 3)."""
-_FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
+_FAULTS: Final[dict[Fault, tuple[str, str]]] = {
     Fault.UNKNOWN: (
-        401,
         "a valid token of this fleet is required",
-        "give a token of this fleet in STREW_TOKEN, or its key in STREW_FLEET_KEY",
+        "'strew token new' makes one on the tracker's machine; give it to commands in STREW_TOKEN",
     ),
-    Fault.EXPIRED: (401, "this token has expired", "ask for another one"),
-    Fault.REVOKED: (401, "this token was revoked", "ask for another one"),
-    Fault.MEMBER: (
-        403,
-        "publishing here needs a token, not only the fleet key",
-        "create one with 'strew token new --role publish' and give it with --token",
-    ),
+    Fault.EXPIRED: ("this token has expired", "ask for another one"),
+    Fault.REVOKED: ("this token was revoked", "ask for another one"),
     Fault.JOINS: (
-        401,
         "token role join only lets machines in",
         "a command needs role read to look, role publish to change versions, or role admin to "
         "manage access: 'strew token new' makes such a token",
     ),
-    Fault.UNREADABLE: (
-        401,
-        "this signature has an unknown form",
-        see_manual("src/strew/protocol/README.md", "Signed requests"),
-    ),
-    Fault.STALE: (
-        401,
-        "this request was signed too long ago, or for another process",
-        "sign it with the nonce in Replay-Nonce",
-    ),
-    Fault.REPEATED: (401, "this request came before", "sign it again to repeat it"),
 }
-"""How each fault is answered: status, detail, hint."""
+"""The detail and the hint with which each fault is answered."""
 
-_PROGRAM = re.compile(r"[A-Za-z0-9._-]{0,32}", re.ASCII)
-
-_UNCERTIFIED: Final = "uncertified"
-"""Stands for a token's id among the open answers: the event streams that a lock ends."""
+_BY_CERTIFICATE: Final = (Role.GUEST, Role.NODE)
 
 _PORT = re.compile(r"[0-9]{1,5}", re.ASCII)
 _log = Logger(__name__)
@@ -146,19 +126,15 @@ _log = Logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """Access rules of a process besides the fleet key.
+    """Access rules of a process besides its certificates.
 
     `vault` has its tokens and `audit` its audit log; processes that live for one transfer have
-    neither. `strict`: publishing needs a token, the fleet key is not enough. `signed_only`: what
-    changes something must be signed; a bearer token is not enough. The node of a ticket has a
-    `confinement`.
+    neither. The node of a ticket has a `confinement`.
     """
 
     admits_host: HostRule = field(default_factory=lambda: host_rule())
     vault: Vault | None = None
     audit: AuditLog | None = None
-    strict: bool = False
-    signed_only: bool = False
     confinement: Confinement | None = None
 
 
@@ -227,18 +203,15 @@ class Gate:
 
     def __init__(
         self,
-        key: FleetKey,
+        keyring: Keyring,
         metrics: RequestMetrics,
         guard: Guard | None = None,
         readers: Callable[[], Tokens] | None = None,
         fleet: NamesView | None = None,
     ) -> None:
-        self._key = key
         self._metrics = metrics
         self.guard = guard or Guard()
-        self._credentials = Credentials(
-            key, self.guard.vault, strict=self.guard.strict, readers=readers
-        )
+        self._credentials = Credentials(keyring, self.guard.vault, readers)
         self._members = Budgets(MEMBER_PER_S, MEMBER_BURST)
         self._strangers = Budgets(STRANGER_PER_S, STRANGER_BURST)
         self._visitors = Budgets(STRANGER_PER_S, STRANGER_BURST)
@@ -249,6 +222,9 @@ class Gate:
         else."""
         self.upcoming: Callable[[str], str] = lambda artifact: ""
         """The name that a trusted notice gives an artifact; empty if there is none."""
+        self._known = KnownArtifacts()
+        self.ended_s: Callable[[str], float] = lambda holder: 0.0
+        """When the holder of a certificate was last evicted, or its token revoked; 0 if never."""
         self.lacking: Callable[[bool], str] = lambda with_database: ""
         """Why clients should ask another process, if they should; with true, also if this one has
         no database, even if others have none."""
@@ -258,26 +234,17 @@ class Gate:
         """At a tracker: returns when other machines have the records with these references."""
         self.knows_revocations = asyncio.Event()
         """Set once this process knows the fleet's revocations. While it is clear, requests that
-        depend on tokens, evictions or the lock wait."""
+        depend on tokens or evictions wait."""
         self.knows_revocations.set()
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
-        self.callers = Callers()
         self.on_refused: Callable[[RefusedMachine], None] = lambda machine: None
         """Called with each machine of the fleet that has another protocol."""
         self._logged: BoundedMap[str, int] = BoundedMap(MISMATCHES_LOGGED_MAX)
         """The protocol for which each host was refused last."""
-        self._is_locked = False
-        self._operator = ""
-
-    def lock(self, operator: str = "") -> None:
-        """Apply the rules of profile strict from now on. Whoever shows the certificate of the node
-        `operator` may still publish with the fleet key."""
-        self._is_locked, self._operator = True, operator
-        self.end_streams(_UNCERTIFIED)
 
     def use_salt(self, salt: str) -> None:
-        """Use another salt for the read tokens of trackers from now on."""
+        """Accept the read tokens of issuers with this salt from now on."""
         self._credentials.salt = salt
 
     @property
@@ -285,9 +252,27 @@ class Gate:
         """Whether callers may only read one artifact."""
         return self.guard.confinement is not None and self.guard.confinement.artifact is not None
 
-    def encrypted_key(self, request: web.Request) -> bytes | None:
-        """The fleet key, encrypted for the caller; None unless the request is signed and in TLS."""
-        return encrypted_for_caller(self._key.text) if _is_secured(request) else None
+    def dashboard_token(self, kind: str = LINK) -> str:
+        """The token for a printed address of the dashboard; see strew.security.access.links."""
+        return self._credentials.dashboard_token(kind)
+
+    async def address_token(self, request: web.Request) -> web.Response:
+        """Answer with a token for the addresses of an artifact's files at this process."""
+        artifact, grant = parse_artifact_id(request.match_info["id"]), _proved.get()
+        assert grant is not None
+        tls, ended_s = request.get_extra_info("ssl_object"), self.ended_s(grant.by)
+        token = self._credentials.address_token(grant, tls, artifact, ended_s)
+        return json_response(AddressToken(token))
+
+    def limit_of(self, certified: Certified | None, grant: Grant | None = None) -> Limit | None:
+        """What the holder of these credentials may read; None for everything."""
+        shown = [(grant.by, grant.patterns)] if grant is not None else []
+        shown += [(certified.digits, certified.reads)] if certified is not None else []
+        limited = {holder: patterns for holder, patterns in shown if patterns}
+        if not limited:
+            return None
+        holders = tuple(dict(shown))
+        return Limit(tuple(limited.values()), self.names, self.upcoming, holders, self._known)
 
     def names(self) -> NameIndex:
         """The names that this process knows."""
@@ -326,12 +311,10 @@ class Gate:
             if self.guard.confinement is not None:
                 self.guard.confinement.check_request(row.op, request.match_info.get("id"))
                 request[_IS_CONFINED] = True
-            shown = _proved.get()
-            digest = shown.signed.digest if shown is not None and shown.signed is not None else None
-            with with_budget(request, self._bodies, partial(self._check_again, request), digest):
-                response = await (
-                    self._held(row, handler, request) if row.held else handler(request)
-                )
+            check_again = partial(self._check_again, row, request)
+            with with_budget(request, self._bodies, check_again):
+                answer = partial(handler, request)
+                response = await (self._held(answer, check_again) if row.held else answer())
             _cut(row, response)
         except HttpRefusal as refusal:
             response = self._refuse(request, row.op, refusal)
@@ -353,40 +336,38 @@ class Gate:
                 raise ConnectionResetError("the response has begun")
             response.headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
             response.headers["X-Content-Type-Options"] = "nosniff"
+            response.headers.update(headers_for_other_build(row, request))
         return response
 
     def _may_be_revoked(self, row: Route, request: web.Request) -> bool:
-        """Whether a request publishes, shows a token, or asks for tokens or a certificate."""
+        """Whether a request publishes, rests on a token, or asks for tokens or a certificate."""
+        if row.admits is Pass.MIRROR:
+            return False
+        certified = certified_of(request)
         return (
-            row.admits in (Pass.JOIN, PUBLISH)
+            row.admits in (Pass.JOIN, Role.PUBLISH)
             or row.op in ("readers", "certify")
-            or self._credentials.names_token(request.method, request.raw_path, request.headers)
+            or bool(_token_in(request) or (certified and certified.token))
         )
 
-    async def _held(self, row: Route, handler: Handler, request: web.Request) -> web.StreamResponse:
-        """Run a handler whose answer may stay open. An event stream has no end of its own, so a
-        lock must end it if it lacks a certificate."""
-        answer = partial(self._while_valid, handler, request)
-        if row.op != "events" or self._is_locked:
-            return await answer()
-        return await self._until_ended(_UNCERTIFIED, None, answer)
-
-    async def _while_valid(self, handler: Handler, request: web.Request) -> web.StreamResponse:
-        """Have an answer that may stay open end with the token that it was opened with."""
-        record = self._record_shown()
-        if record is None or self.guard.vault is None:
-            return await handler(request)
-        left_s = record.expires_s - self.guard.vault.now() if record.expires_s else None
-        return await self._until_ended(record.id, left_s, partial(handler, request))
-
-    async def _until_ended(
-        self,
-        token_id: str,
-        left_s: float | None,
-        answer: Callable[[], Awaitable[web.StreamResponse]],
+    async def _held(
+        self, answer: Callable[[], Awaitable[web.StreamResponse]], check: Callable[[], None]
     ) -> web.StreamResponse:
-        end = asyncio.timeout(left_s)
-        ends = self._open.setdefault(token_id, set())
+        """Have an answer that may stay open end with its credential. TLS ends that of a machine."""
+        grant, loop = _proved.get(), asyncio.get_running_loop()
+        if grant is None or Role.NODE in grant.roles:
+            return await answer()
+
+        def look() -> None:
+            nonlocal timer
+            try:
+                check()
+                timer = loop.call_later(RECHECK_S, look)
+            except HttpRefusal:
+                _expire(end)
+
+        end, timer = asyncio.timeout(None), loop.call_later(RECHECK_S, look)
+        ends = self._open.setdefault(grant.by, set())
         ends.add(end)
         try:
             async with end:
@@ -396,37 +377,28 @@ class Gate:
                 raise ConnectionResetError("its credential is no longer valid") from None
             raise
         finally:
+            timer.cancel()
             ends.discard(end)
-            if not ends:
-                self._open.pop(token_id, None)
+            if not ends and self._open.get(grant.by) is ends:
+                del self._open[grant.by]
 
-    def _check_again(self, request: web.Request) -> None:
-        """Refuse a request whose token has ended, or whose fleet was locked, while the body
-        came."""
-        if self._is_locked and (shown := _proved.get()) is not None:
-            if not _is_secured(request):
-                raise _locked_out("it takes only TLS, so use https://")
-            self._check_lock(request, shown.grant)
-        record, vault = self._record_shown(), self.guard.vault
-        if record is not None and vault is not None and record.state(vault.now()) != "live":
-            raise HttpRefusal(
-                401,
-                DeniedError.code,
-                "this token was revoked or has expired",
-                "ask for another one",
-                _ASK_ANOTHER,
-            )
+    def _check_again(self, row: Route, request: web.Request) -> None:
+        """Refuse a request whose credential has ended since it was admitted."""
+        before = _proved.get()
+        if before is None or request.transport is None:  # the handler notices a lost connection
+            return
+        if (found := self._checked(row, request)) != before:
+            raise _unauthorized(request, found if isinstance(found, Fault) else Fault.UNKNOWN)
 
     def _record_shown(self) -> Record | None:
-        """The record of the token that the request has shown, if it was made here."""
-        shown, vault = _proved.get(), self.guard.vault
-        return vault.record(shown.grant.by) if shown is not None and vault is not None else None
+        """The record of the token that the request rests on, if it was made here."""
+        vault = self.guard.vault
+        return vault.record(shown_by()) if vault is not None else None
 
     def end_streams(self, token_id: str) -> None:
         """A token was revoked: close the streams that were opened with it."""
         for end in self._open.pop(token_id, ()):
-            if not end.expired():
-                end.reschedule(asyncio.get_running_loop().time())
+            _expire(end)
 
     # --- the rules, in their order ---------------------------------------------------------------
 
@@ -441,17 +413,15 @@ class Gate:
             )
 
     async def _check_protocol(self, row: Route, request: web.Request) -> None:
-        """Refuse a strew of another protocol, whatever its credential: a denial could make it stop,
-        or give up its key. Only a caller with a valid credential is logged or remembered."""
-        by_key = partial(self._key.role_of, bearer_of(request.headers.get(hdrs.AUTHORIZATION, "")))
-        build = other_build(row, request, by_key, is_ticket=self.guard.confinement is not None)
+        """Refuse a strew of another protocol, whatever its credential: a denial could make it
+        stop. Only a caller with a valid credential is logged or remembered."""
+        build = other_build(row, request, is_ticket=self.guard.confinement is not None)
         if build is None:
             return
         try:
             self._admit(row, request)
-            if (shown := _proved.get()) is not None:
-                digest = shown.signed.digest if shown.signed is not None else None
-                with with_budget(request, self._bodies, lambda: None, digest):
+            if _proved.get() is not None:
+                with with_budget(request, self._bodies, lambda: None):
                     machine = await machine_in(row, request, build)
                 if machine is not None:
                     self.note_refused(machine)
@@ -477,116 +447,52 @@ class Gate:
 
     def _admit(self, row: Route, request: web.Request) -> None:
         """Let a request pass, or raise the Refusal that says which rule it broke."""
-        may_be_plain = row.op in PLAIN_WHEN_LOCKED or row.admits is Pass.MIRROR
-        if self._is_locked and not (may_be_plain or _is_secured(request)):
+        if not (_is_private(request) or row.op in PLAIN or row.admits is Pass.MIRROR):
             self.count_wrong(request)
-            raise _locked_out("it takes only TLS, so use https://")
+            raise HttpRefusal(
+                403,
+                DeniedError.code,
+                "plain HTTP is accepted only on loopback, so use https://",
+                "/api/v1/authority has the certificate for curl --cacert; revoke a token that was "
+                "sent in clear",
+            )
         if row.admits is Pass.OPEN or row.admits is Pass.JOIN:
             if not row.uncounted:
                 self._charge(request, self._visitors)
-        elif row.admits is Pass.FILES:
-            self._admit_to_files(row, request)
-        elif row.admits is Pass.MIRROR:
-            pass  # strew.mirrors.service decides
-        else:
-            assert isinstance(row.admits, frozenset)
-            shown = self._shown_by(request)
+        elif row.admits is not Pass.MIRROR:  # there strew.mirrors.service decides
+            grant = self._shown_by(row, request)
             self._charge(request, self._members)
-            self._check_lock(request, shown.grant)
-            _check_role(row, request, shown.grant.role)
-            is_scrape = self._is_locked and row.op == "metrics"  # no other token is valid there
-            if shown.grant.only_downloads and row.op not in DOWNLOADING and not is_scrape:
-                reason = f"at a node, the token of a tracker does not allow {row.op}"
-                raise HttpRefusal(403, DeniedError.code, reason, "ask the tracker")
-            if row.signed and shown.signed is None and self.guard.signed_only:
-                raise HttpRefusal(
-                    403,
-                    DeniedError.code,
-                    "requests that change something must be signed here, not show a bearer token",
-                    "use strew's commands, or start this process without signed-requests",
-                )
-            self._check_scope(row, request, shown.grant)
-            self._check_limit(row, request, shown.grant)
+            _check_role(row, request, grant)
+            self._check_scope(row, request, grant)
+            self._check_limit(row, request, grant)
         if request.method == hdrs.METH_POST and row.admits is not Pass.MIRROR:
             _check_type(row, request)  # at a mirror a form only asks for something
 
-    def _check_lock(self, request: web.Request, grant: Grant) -> None:
-        """Refuse what the fleet key no longer allows in a locked fleet. Until then, note it."""
-        is_key, publishes = grant.by == BY_FLEET_KEY, grant.role is Role.PUBLISH
-        if not self._is_locked:
-            way: AccessMethod = (
-                "publishes" if is_key and publishes else "key" if is_key else "token"
-            )
-            if request.transport is not None:  # else nothing tells whether it had TLS
-                self._note_caller(request, way if _is_secured(request) else "plain")
-        elif is_key:
-            certified = request.get_extra_info(CERTIFIED)
-            if certified is None:
-                raise _locked_out("the fleet key is not enough")
-            if publishes and certified.digits != self._operator:
-                status, detail, hint = _FAULTS[Fault.MEMBER]
-                raise HttpRefusal(status, DeniedError.code, detail, hint)
+    def _checked(self, row: Route, request: web.Request) -> Grant | Fault:
+        """Check the credential of a request."""
+        certified, credentials = certified_of(request), self._credentials
+        if certified is None or row.admits not in _BY_CERTIFICATE:
+            if hdrs.AUTHORIZATION in request.headers:
+                return credentials.bearer(_token_in(request))
+            if row.op == "files" and (token := _token_in(request)):
+                return credentials.address(token, request.match_info["id"], self.ended_s)
+        if certified is None:
+            return Fault.UNKNOWN
+        return credentials.certificate(certified, request.get_extra_info("ssl_object"))
 
-    def _note_caller(self, request: web.Request, way: AccessMethod) -> None:
-        """Remember a client that a lock would shut out. Commands of this machine do not count,
-        because they will show its certificate."""
-        source, reached = source_of(request), request.get_extra_info("sockname")
-        if way in ("key", "publishes") and reached and is_same_machine(source, reached[0]):
-            return
-        agent = request.headers.get(hdrs.USER_AGENT, "")
-        match = _PROGRAM.match(OWN_PROGRAM if "aiohttp/" in agent else agent)
-        self.callers.note(source, (match and match[0]) or "unknown", way, clocks.monotonic_s())
-
-    def _checked(self, request: web.Request) -> Shown | Fault:
-        """Check the credential of a request. A token that has ended is noted for the audit log:
-        only its right secret gives these faults."""
-        given = request.method, request.raw_path, request.headers
-        found = self._credentials.check(*given)
-        if found is Fault.EXPIRED or found is Fault.REVOKED:
-            request[_ENDED_TOKEN] = self._credentials.token_named(*given) or ""
-        return found
-
-    def _shown_by(self, request: web.Request) -> Shown:
-        """What the request proves."""
-        found = self._checked(request)
-        if isinstance(found, Shown):
+    def _shown_by(self, row: Route, request: web.Request) -> Grant:
+        """What the request proves. A token that has ended is noted for the audit log: only its
+        right secret gives these faults."""
+        found = self._checked(row, request)
+        if isinstance(found, Grant):
             _proved.set(found)
             return found
-        status, detail, hint = _FAULTS[found]
-        if status == 401 and found is not Fault.STALE:
-            self.count_wrong(request)
-        raise HttpRefusal(status, DeniedError.code, detail, hint, _challenge(request, status))
-
-    def _admit_to_files(self, row: Route, request: web.Request) -> None:
-        """Refuse a request for files unless the caller may read the artifact. A token to read opens
-        files only if it has a scope."""
-        artifact = parse_artifact_id(request.match_info["id"])
-        bearer = bearer_of(request.headers.get(hdrs.AUTHORIZATION, ""))
-        # addresses are written down in many places: no token that may do more is taken from one
-        in_query = same_text(request.query.get("token", ""), self._key.read_token(artifact))
-        needs_token = self._is_locked and request.get_extra_info(CERTIFIED) is None
-        is_shown = hdrs.AUTHORIZATION in request.headers or SIGNATURE in request.headers
-        if (in_query and not (needs_token and is_shown)) or self._key.reads(bearer, artifact):
-            self._charge(request, self._members)
-            if needs_token or not _is_secured(request):
-                self._check_lock(request, Grant(Role.READ))
-            self._check_limit(row, request, None)
-            return
-        found = self._checked(request)
-        if isinstance(found, Shown) and (found.grant.role is Role.NODE or found.grant.reads):
-            self._charge(request, self._members)
-            self._check_lock(request, found.grant)
-            self._check_limit(row, request, found.grant)
-            return
+        if found is Fault.EXPIRED or found is Fault.REVOKED:
+            token, certified = _token_in(request), certified_of(request)
+            named = maker_in(token) or id_of(token)
+            request[_ENDED_TOKEN] = named or (certified.token if certified else "")
         self.count_wrong(request)
-        is_known = isinstance(found, Shown) or found is Fault.MEMBER
-        raise HttpRefusal(
-            403 if is_known else 401,
-            DeniedError.code,
-            "invalid token for these files",
-            "use the address that 'strew show' prints",
-            _challenge(request, 403 if is_known else 401),
-        )
+        raise _unauthorized(request, found)
 
     def count_wrong(self, request: web.Request) -> None:
         """Count a request that shows nothing right; Refusal if there were too many."""
@@ -615,20 +521,20 @@ class Gate:
                     "use another name, or ask for a token with another scope",
                 )
 
-    def _check_limit(self, row: Route, request: web.Request, grant: Grant | None) -> None:
+    def _check_limit(self, row: Route, request: web.Request, grant: Grant) -> None:
         """Note what the request may read, if its token or certificate is limited to some names.
         Raises DeniedError if it asks for another one."""
-        shown = (grant.reads if grant is not None else (), certified_reads(request.transport))
-        patterns = tuple(filter(None, shown))
-        if patterns:
-            files_token = self._key.read_token if grant is not None and grant.reads else None
-            limit = Limit(patterns, self.names, self.upcoming, files_token)
-            in_path = request.match_info.get("id")
-            artifact = parse_artifact_id(in_path) if in_path is not None else None
-            # in the query of a list, `name` is only a filter, and the answer is cut as any other
-            is_about_name = row.scoped or "name" in request.match_info
-            limit.check(row.op, artifact, named_in(request) if is_about_name else None)
-            _limit.set(limit)
+        limit = self.limit_of(certified_of(request), grant)
+        if limit is None:
+            return
+        in_path = request.match_info.get("id")
+        artifact = parse_artifact_id(in_path) if in_path is not None else None
+        # in the query of a list, `name` is only a filter, and the answer is cut as any other
+        is_about_name = row.scoped or "name" in request.match_info
+        limit.check(row.op, artifact, named_in(request) if is_about_name else None)
+        if row.op == "files" and artifact is not None and limit.has_name_of(artifact):
+            limit.add_artifact(artifact)  # the next push must not cut this download
+        _limit.set(limit)
 
     # --- answers ---------------------------------------------------------------------------------
 
@@ -642,9 +548,11 @@ class Gate:
         """The caller, as the history of a NAME has it."""
         record = self._record_shown()
         if record is None:
-            certified = request.get_extra_info(CERTIFIED)
-            is_operator = certified is not None and certified.digits == self._operator
-            return Author(token_name="tracker" if is_operator else "", source=source_of(request))
+            certified = certified_of(request)
+            if certified is not None and certified.token:
+                return Author(token=certified.token, source=source_of(request))
+            is_issuer = certified is not None and certified.is_issuer
+            return Author(token_name="tracker" if is_issuer else "", source=source_of(request))
         return Author(token=record.id, token_name=record.name, source=source_of(request))
 
     def _refuse(self, request: web.Request, op: str, refusal: HttpRefusal) -> web.Response:
@@ -679,10 +587,8 @@ class Gate:
                 if error.status < 400:
                     raise
                 response = self._unmatched(request, error)
-            if not response.prepared:
-                response.headers[REPLAY_NONCE] = self._credentials.nonce()
-                if self._credentials.salt:
-                    response.headers[TOKEN_SALT] = self._credentials.salt
+            if not response.prepared and self._credentials.salt:
+                response.headers[TOKEN_SALT] = self._credentials.salt
             if not response.prepared and not request.content.is_eof():
                 response.force_close()  # a body nobody read would be taken for the next head
                 is_last = True
@@ -707,7 +613,7 @@ class Gate:
         return response
 
 
-_proved: ContextVar[Shown | None] = ContextVar("proved", default=None)
+_proved: ContextVar[Grant | None] = ContextVar("proved", default=None)
 """What the request that this task answers has proved."""
 
 
@@ -720,33 +626,53 @@ _limit: ContextVar[Limit | None] = ContextVar("limit", default=None)
 """What the request that this task answers may read; None for everything."""
 
 
-def _is_secured(request: web.Request) -> bool:
-    return request.get_extra_info("ssl_object") is not None
+def certified_of(request: web.Request) -> Certified | None:
+    """The identity in the caller's certificate, if it has shown one."""
+    certified: Certified | None = request.get_extra_info(CERTIFIED)
+    return certified
 
 
-def _locked_out(reason: str) -> HttpRefusal:
-    detail = f"this fleet is locked (profile strict): {reason}"
-    return HttpRefusal(403, DeniedError.code, detail, NEEDS_TOKEN, {FLEET_STATE: NEEDS_CERTIFICATE})
+def _token_in(request: web.Request) -> str:
+    """The bearer token of a request, or else the token of its address."""
+    if hdrs.AUTHORIZATION in request.headers:
+        return bearer_of(request.headers[hdrs.AUTHORIZATION])
+    return request.query.get("token", "")
 
 
-def _check_role(row: Route, request: web.Request, role: Role) -> None:
-    """Refuse a request whose role the route does not admit."""
-    assert isinstance(row.admits, frozenset)
-    if role in row.admits:
+def _is_private(request: web.Request) -> bool:
+    """Whether a request has come with TLS, or has not left this machine."""
+    if request.get_extra_info("ssl_object") is not None:
+        return True
+    reached = request.get_extra_info("sockname", ("",))[0]
+    return is_loopback(source_of(request)) and is_loopback(reached)
+
+
+def _expire(end: asyncio.Timeout) -> None:
+    if not end.expired():
+        end.reschedule(asyncio.get_running_loop().time())
+
+
+def _check_role(row: Route, request: web.Request, grant: Grant) -> None:
+    """Refuse a request that lacks the role of its route."""
+    if row.admits in grant.roles or (row.admits is Pass.FILES and grant.downloads):
         return
-    if row.forgets and role is Role.ADMIN and subject_in(Forgetting, reference_of(request)):
+    if row.forgets and Role.ADMIN in grant.roles and subject_in(Forgetting, reference_of(request)):
         return
     action = "a push" if row.op == "check" else row.op  # the first request of a push
-    reason = f"token role {role.name.lower()} does not allow {action}"
-    raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
-
-
-def _remedy_for(roles: frozenset[Role]) -> str:
-    """Where to get what admits one of these roles."""
-    if min(roles) is Role.NODE:
-        return "use the fleet key"
-    role = min(roles).name.lower()
-    return f"that needs role {role}: 'strew token new --role {role}' makes such a token"
+    if row.admits is Pass.FILES:
+        action = "downloads"
+        hint = (
+            "that needs a scope: 'strew token new --role read --scope PATTERN' makes such a token"
+        )
+    elif row.admits in _BY_CERTIFICATE:
+        hint = "only machines of the fleet may do that"
+        hint += ", and commands with a publish token" if row.admits is Role.GUEST else ""
+    else:
+        role = row.admits.name.lower()
+        hint = f"that needs role {role}: 'strew token new --role {role}' makes such a token"
+    is_token = Role.GUEST not in grant.roles
+    shown = f"token role {grant.kind}" if is_token else "a certificate without a token"
+    raise HttpRefusal(403, DeniedError.code, f"{shown} does not allow {action}", hint)
 
 
 def limit_of_caller() -> Limit | None:
@@ -756,7 +682,9 @@ def limit_of_caller() -> Limit | None:
 
 def may_also_read(request: web.Request, artifact: str) -> bool:
     """Whether the caller may read an artifact besides the one in the path of its request."""
-    limit = limit_of_caller()
+    limit, grant = limit_of_caller(), _proved.get()
+    if grant is None or Role.READ not in grant.roles:  # an address opens one artifact
+        return False
     return _IS_CONFINED not in request and (limit is None or limit.has_artifact(artifact))
 
 
@@ -764,7 +692,14 @@ def check_readable(artifact: str) -> None:
     """Raises DeniedError if the caller may not read an artifact that it names in a body."""
     limit = _limit.get()
     if limit is not None:
-        limit.check_artifact(artifact, nameless=True)
+        limit.check_artifact(artifact)
+
+
+def note_sent(artifact: str) -> None:
+    """Let the caller read and name an artifact that it has sent, or has had this process read."""
+    limit = _limit.get()
+    if limit is not None:
+        limit.add_artifact(artifact)
 
 
 def _cut(row: Route, response: web.StreamResponse) -> None:
@@ -776,12 +711,9 @@ def _cut(row: Route, response: web.StreamResponse) -> None:
         response.body = limit.cut_body(row.op, response.body)
 
 
-def _challenge(request: web.Request, status: int) -> dict[str, str]:
-    """The header of a refusal that asks for credentials."""
-    if status != 401:
-        return {}
-    is_shown = hdrs.AUTHORIZATION in request.headers or "token" in request.query
-    return _ASK_ANOTHER if is_shown else _ASK
+def _unauthorized(request: web.Request, fault: Fault) -> HttpRefusal:
+    challenge = _ASK_ANOTHER if _token_in(request) else _ASK
+    return HttpRefusal(401, DeniedError.code, *_FAULTS[fault], challenge)
 
 
 def source_of(request: web.Request) -> str:
@@ -791,30 +723,26 @@ def source_of(request: web.Request) -> str:
 
 
 def shown_by() -> str:
-    """The id of the caller's token."""
-    shown = _proved.get()
-    return shown.grant.by if shown is not None else ""
-
-
-def encrypted_for_caller(text: str) -> bytes | None:
-    """A secret that only the sender of this request can read; None if the request is not signed."""
-    shown = _proved.get()
-    return shown.encrypt(text) if shown is not None and shown.signed is not None else None
+    """The id of the caller's token, or else that in its certificate."""
+    grant = _proved.get()
+    return grant.by if grant is not None else ""
 
 
 def _who() -> dict[str, str]:
-    """Role and token of the caller, if it has authenticated."""
-    shown = _proved.get()
-    if shown is None:
+    """The role of the caller, and its token or the id in its certificate."""
+    grant = _proved.get()
+    if grant is None:
         return {"role": "none"}
-    return {"role": shown.grant.role.name.lower(), "token": shown.grant.by}
+    return {"role": grant.kind, "peer" if grant.kind in ("node", "user") else "token": grant.by}
 
 
 def _check_type(row: Route, request: web.Request) -> None:
     """Refuse a POST that a page of another site could have had a browser send."""
     given = request.headers.get(hdrs.CONTENT_TYPE, "")
-    if request.content_type in POST_TYPES and (given or not isinstance(row.admits, Pass)):
-        return  # a bearer token alone makes a browser ask first, so the type may be missing
+    # a browser asks before it sends a bearer token, but shows a certificate to any page
+    needs_type = isinstance(row.admits, Pass) or hdrs.AUTHORIZATION not in request.headers
+    if request.content_type in POST_TYPES and (given or not needs_type):
+        return
     raise HttpRefusal(
         415,
         UsageError.code,

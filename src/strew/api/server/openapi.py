@@ -48,6 +48,7 @@ from strew.api.formats.values import (
     REPLACES,
     RETURNING,
     AccessReport,
+    AddressToken,
     ArtifactReport,
     CheckReport,
     CheckRequest,
@@ -56,7 +57,6 @@ from strew.api.formats.values import (
     EvictionReport,
     EvictionRequest,
     FetchRequest,
-    FleetKeyAnswer,
     HistoryReport,
     HistoryRequest,
     MachineView,
@@ -79,6 +79,7 @@ from strew.api.formats.values import (
 from strew.api.formats.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
 from strew.discovery.announce.protocol import Announce, Handout
+from strew.fleet_key import Role
 from strew.protocol.publication import Publication
 from strew.security.access.joining import (
     ChallengeAnswer,
@@ -87,8 +88,6 @@ from strew.security.access.joining import (
     EnrolRequest,
     FellowAnswer,
     FellowRequest,
-    JoinAnswer,
-    JoinRequest,
     RenewAnswer,
     RenewRequest,
 )
@@ -122,6 +121,8 @@ _PARTS: Final[dict[str, Schema]] = {
     "node": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
 }
 """What stands in paths."""
+
+_BY_BEARER: Final = (Role.READ, Role.PUBLISH, Role.ADMIN, Pass.FILES)
 
 _TEMPLATE = re.compile(r"\{(\w+)(?::[^{}]*)?\}")
 """A part of a path, with the rule that only the router needs."""
@@ -313,24 +314,22 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
     "authority": DescribedOperation("The certificates that verify this process.", PEM),
     "state": DescribedOperation(
-        "Whether the fleet is clear, encrypted or locked, and what expires at this process.",
+        "Whether a fleet key counts, and what expires at this process.",
         StateReport,
     ),
-    "set-state": DescribedOperation("Lock the fleet.", StateReport, StateRequest),
-    "fleet-key": DescribedOperation(
-        "The fleet key for the holder of a publish token, who signs the request and uses TLS.",
-        FleetKeyAnswer,
+    "set-state": DescribedOperation(
+        "End the fleet key, or replace the authority.", StateReport, StateRequest
+    ),
+    "address-token": DescribedOperation(
+        "A token for the addresses of an artifact's files at this process.", AddressToken
     ),
     "certify-user": DescribedOperation("A certificate for the holder of a token.", PEM, BYTES),
     "evict": DescribedOperation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),
     "join-challenge": DescribedOperation(
         "Begin to join by a token.", ChallengeAnswer, ChallengeRequest
     ),
-    "join": DescribedOperation(
-        "Prove a join token; the answer is encrypted.", JoinAnswer, JoinRequest
-    ),
     "enrol": DescribedOperation(
-        "Prove a join token or the fleet key, and get a certificate.", EnrolAnswer, EnrolRequest
+        "Prove a join token, and get a certificate.", EnrolAnswer, EnrolRequest
     ),
     "renew": DescribedOperation(
         "Prove the key of a certificate, and get the next one.", RenewAnswer, RenewRequest
@@ -376,7 +375,7 @@ def _described(row: Route, schema_of: dict[Any, Schema]) -> Schema:
         "operationId": row.op,
         "summary": operation.about,
         "description": _who(row),
-        "security": [] if isinstance(row.admits, Pass) else [{"bearer": []}],
+        "security": [{"bearer": []}] if row.admits in _BY_BEARER else [],
         "parameters": _parameters(row, operation),
         "responses": _responses(operation, schema_of),
     }
@@ -387,15 +386,19 @@ def _described(row: Route, schema_of: dict[Any, Schema]) -> Schema:
 
 def _who(row: Route) -> str:
     if row.admits is Pass.FILES:
-        return "For the artifact's own read token, or a node's."
+        return "For certificates, publish tokens and read tokens with a scope, within that scope."
     if row.admits is Pass.MIRROR:
         return "For programs on this machine, and on those of --mirror-allow."
     if isinstance(row.admits, Pass):
         return (
             "For anyone." if row.admits is Pass.OPEN else "For clients that prove a token or key."
         )
-    roles = ", ".join(sorted(role.name.lower() for role in row.admits))
-    return f"For tokens of role {roles}{', within their scope' if row.scoped else ''}."
+    if row.admits is Role.READ:
+        return "For certificates, and tokens of role admin, publish or read, within their scope."
+    if row.admits in (Role.GUEST, Role.NODE):
+        return f"For certificates{' of machines' if row.admits is Role.NODE else ''}."
+    role = row.admits.name.lower()
+    return f"For tokens of role {role}{', within their scope' if row.scoped else ''}."
 
 
 def _parameters(row: Route, operation: DescribedOperation) -> list[Schema]:

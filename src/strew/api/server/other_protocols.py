@@ -6,7 +6,6 @@ The gate refuses these requests. Other programs send no number, and are served.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
@@ -23,21 +22,24 @@ from strew.discovery.announce.protocol import (
 )
 from strew.discovery.gossip.protocol import is_unicast
 from strew.errors import ProtocolError
-from strew.fleet_key import Role
+from strew.fleet_key import bearer_of
 from strew.protocol.publication import HostText, PatternText, PeerText, Port, ZoneText
 from strew.protocol_number import HEADER, PROTOCOL, UNNUMBERED, Build, build_in
-from strew.security.access.routes import PLAIN_WHEN_LOCKED, Pass, Route
-from strew.security.access.signing import SIGNATURE
+from strew.security.access.routes import PLAIN, Pass, Route
 from strew.security.certificates.identity import CERTIFIED, require_certified
-from strew.security.certificates.keyring import asked_for_derived
 
 _AIOHTTP: Final = re.compile(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
 
-_FOR_ALL: Final = PLAIN_WHEN_LOCKED | {"metrics", "targets"}
-"""The operations that answer any protocol. A client needs the first ones to sign a request."""
+_FOR_ALL: Final = PLAIN | {"metrics", "targets"}
+"""The operations that answer any protocol."""
 
 _OWN_OPERATIONS: Final = frozenset(("join-challenge", "take"))
 """Besides those of Pass.JOIN, the operations that only strew can use."""
+
+_KEY_TOKEN: Final = re.compile(r"([rnp])\.[0-9a-f]{64}", re.ASCII)
+"""The bearer tokens of a strew without a number. Other programs have only those with `r`."""
+
+_NONCE: Final = {"Replay-Nonce": "0" * 32}
 
 _Patterns = Annotated[tuple[PatternText, ...], msgspec.Meta(max_length=FOLLOWS_MAX)]
 
@@ -51,33 +53,37 @@ class RefusedMachine(NamedTuple):
     build: Build
 
 
-def other_build(
-    row: Route, request: web.Request, by_key: Callable[[], Role | None], *, is_ticket: bool
-) -> Build | None:
-    """The build of a caller that must be refused for its protocol. `by_key` gives the role of its
-    bearer token, if that follows from the fleet key."""
+def other_build(row: Route, request: web.Request, *, is_ticket: bool) -> Build | None:
+    """The build of a caller that must be refused for its protocol."""
     if row.op in _FOR_ALL or row.admits is Pass.MIRROR:
         return None
     if HEADER in request.headers:
         build = build_in(request.headers[HEADER])
         return build if build.protocol != PROTOCOL else None
-    is_aiohttp = _AIOHTTP.fullmatch(request.headers.get(hdrs.USER_AGENT, ""))
-    if is_aiohttp and row.admits is not Pass.FILES:
-        return UNNUMBERED if is_ticket or _acts_like_strew(row, request, by_key()) else None
+    if _is_aiohttp(request) and row.admits is not Pass.FILES:
+        return UNNUMBERED if is_ticket or _acts_like_strew(row, request) else None
     return None
 
 
-def _acts_like_strew(row: Route, request: web.Request, by_key: Role | None) -> bool:
-    """Whether a client of aiohttp does what the manual tells no other program to do. Those sign
-    only plain requests. Of the tokens of the fleet key they have only the one to read, and only
-    until the fleet is locked, so they show no certificate with it."""
-    if (tls := request.get_extra_info("ssl_object")) is None:
+def headers_for_other_build(row: Route, request: web.Request) -> dict[str, str]:
+    """A strew without a number asks /healthz for a nonce before it sends a token. Without one it
+    would give up there, and not be told of its protocol."""
+    may_ask = row.op == "healthz" and HEADER not in request.headers and _is_aiohttp(request)
+    return _NONCE if may_ask else {}
+
+
+def _is_aiohttp(request: web.Request) -> bool:
+    return _AIOHTTP.fullmatch(request.headers.get(hdrs.USER_AGENT, "")) is not None
+
+
+def _acts_like_strew(row: Route, request: web.Request) -> bool:
+    """Whether a client of aiohttp does what the manual tells no other program to do."""
+    if request.get_extra_info("ssl_object") is None:
         return False
-    if row.admits is Pass.JOIN or row.op in _OWN_OPERATIONS or SIGNATURE in request.headers:
+    if row.admits is Pass.JOIN or row.op in _OWN_OPERATIONS or "Signature" in request.headers:
         return True
-    if by_key is not Role.READ:
-        return by_key is not None
-    return asked_for_derived(tls) or request.get_extra_info(CERTIFIED) is not None
+    found = _KEY_TOKEN.fullmatch(bearer_of(request.headers.get(hdrs.AUTHORIZATION, "")))
+    return found is not None and (found[1] != "r" or request.get_extra_info(CERTIFIED) is not None)
 
 
 # --- the fields that all protocols share ---------------------------------------------------------

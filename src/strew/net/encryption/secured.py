@@ -17,11 +17,12 @@ import ssl
 from collections.abc import Callable
 from typing import Any, cast
 
+from strew import clocks
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.net.encryption.scratch import scratch
 from strew.net.encryption.slice_cipher import Secrets
 from strew.net.sockets.countdown import Countdown
-from strew.security.certificates.identity import CERTIFIED, Certified
+from strew.security.certificates.identity import CERTIFIED, Certified, expiry_of
 from strew.security.certificates.refusals import refusal
 
 FIRST_BYTE = 0x16
@@ -43,8 +44,8 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     """The protocol of the TCP connection, and the transport of the protocol above.
 
     The protocol above gets `connection_made` after the handshake. If that fails, it gets only
-    `connection_lost`, with a StrewError. A peer has no identity if it shows no certificate, or the
-    `shared` ones (DER) that all members have.
+    `connection_lost`, with a StrewError. A peer has no identity if it shows no certificate. The
+    connection of a token's certificate ends when that expires.
     """
 
     def __init__(
@@ -53,15 +54,12 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         protocol: asyncio.BaseProtocol,
         *,
         server_side: bool,
-        server_name: str | None = None,
-        shared: tuple[bytes, ...] = (),
     ) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side, server_name)
-        self._shared = shared
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side)
         self.payload_secrets: Secrets | None = None
         """Set by the handshake of the peer protocol, unless both sides take plain payload."""
         self._context = context
@@ -71,8 +69,6 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self.is_open = False
         """Whether the handshake is complete."""
         self.on_open: Callable[[], None] = lambda: None
-        self.failure: ssl.SSLError | None = None
-        """Why the handshake failed, as TLS says it."""
         self._timer: Countdown | asyncio.TimerHandle | None = None
         self._refused: StrewError | None = None
         """Why TLS failed."""
@@ -138,6 +134,8 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         what has been received after the last record that was read."""
         assert self._paused
         self._closing = self._lost = True
+        if self._timer is not None:
+            self._timer.cancel()
         return self._incoming.read()
 
     # --- the handshake ---------------------------------------------------------------------------
@@ -146,7 +144,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         try:
             self._ssl.do_handshake()
             certificate = self._ssl.getpeercert(binary_form=True)
-            if certificate and certificate not in self._shared:
+            if certificate:
                 from strew.security.certificates.parsing import certified_by_der  # slow to load
 
                 self._certified = certified_by_der(certificate)
@@ -154,7 +152,6 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
             self._flush()
             return
         except ssl.SSLError as error:
-            self.failure = error
             self._refuse(refusal(error, "peer") or UnavailableError(f"TLS failed: {error}"))
             return
         except DeniedError as error:
@@ -162,6 +159,8 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
             return
         if self._timer is not None:
             self._timer.cancel()
+        if self._certified is not None and self._certified.token:
+            self._timer = self._loop.call_later(expiry_of(self._ssl) - clocks.unix_s(), self.abort)
         self.is_open = True
         self.on_open()
         self._flush()

@@ -1,24 +1,22 @@
-"""Mutual proof of the fleet key at the start of every peer connection; without I/O.
+"""The first messages of every peer connection, inside TLS; without I/O.
 
-    dialler  -> PREFACE, HELLO(nonce a)
-    listener -> HELLO(nonce b), PROOF(HMAC over both hellos, "listener")
-    dialler  -> PROOF(HMAC over both hellos, "dialler")
+    dialler  -> PREFACE, HELLO
+    listener -> HELLO
+    dialler  -> READY
 
-Each proof covers both nonces and the sender's role, which prevents reflection attacks (ISO/IEC
-9798-2). A node without the fleet key learns only that this is a strew port.
+TLS has proved both sides. With READY, a listener takes no connection that its dialler has given up.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from strew.errors import DeniedError, ProtocolError
-from strew.fleet_key import FleetKey
+from strew.errors import ProtocolError
 from strew.protocol.codec import (
     HANDSHAKE_FRAME_BYTES_MAX,
     PREFACE,
     TYPE_HELLO,
-    TYPE_PROOF,
+    TYPE_READY,
     TYPE_REFUSAL,
     FrameReader,
     Hello,
@@ -32,9 +30,6 @@ from strew.security.access.wire import begins_link
 REFUSAL = frame(TYPE_REFUSAL, OWN.text.encode())
 """What a listener sends after a MismatchError, so that the dialler can name both versions."""
 
-_DIALLER = b"peer-dialler"
-_LISTENER = b"peer-listener"
-
 
 class Handshake:
     """One side of the handshake. Pass received data to `feed` and send what it returns, until
@@ -43,20 +38,15 @@ class Handshake:
     Then `peer` is the other side's Hello, and `rest` is data that was received after the handshake.
     """
 
-    def __init__(
-        self, key: FleetKey, own: Hello, answer: Callable[[Hello], Hello] | None = None
-    ) -> None:
+    def __init__(self, own: Hello, answer: Callable[[Hello], Hello] | None = None) -> None:
         """A dialler sends `own`. A listener gives `answer`, which makes its Hello from the
         dialler's; of `own` it uses only the node id."""
-        self._key = key
         self.own = own
         """The Hello of this side; a listener's is final once `peer` is set."""
-        self._own_hello = encode_hello(own)
         self._channel = own.channel
         self._answer = answer
         self._dialled = answer is None
         self._reader = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
-        self._peer_hello = b""
         self._preface = b"" if self._dialled else PREFACE
         self.peer: Hello | None = None
         self.done = False
@@ -65,11 +55,11 @@ class Handshake:
     def start(self) -> bytes:
         """The dialler's first message."""
         assert self._dialled
-        return PREFACE + frame(TYPE_HELLO, self._own_hello)
+        return PREFACE + frame(TYPE_HELLO, encode_hello(self.own))
 
     def feed(self, data: bytes) -> bytes:
         """Process received data and return the reply. ProtocolError: not a strew node.
-        MismatchError: another protocol. DeniedError: another fleet key."""
+        MismatchError: another protocol."""
         if self._preface:
             head = min(len(self._preface), len(data))
             if data[:head] != self._preface[:head]:
@@ -92,29 +82,14 @@ class Handshake:
             raise ProtocolError(f"frame of type {kind} before the handshake ended")
         if kind == TYPE_HELLO and self.peer is None:
             self.peer = decode_hello(body)
-            self._peer_hello = body
             self._check(self.peer)
             if self._answer is None:
-                return b""
+                self.done = True
+                return frame(TYPE_READY, b"")
             self.own = self._answer(self.peer)
-            self._own_hello = encode_hello(self.own)
-            proof = self._key.proof(_LISTENER, self._peer_hello, self._own_hello)
-            return frame(TYPE_HELLO, self._own_hello) + frame(TYPE_PROOF, proof)
-        if kind == TYPE_PROOF and self.peer is not None:
-            if self._dialled:
-                proven = self._key.proves(body, _LISTENER, self._own_hello, self._peer_hello)
-            else:
-                proven = self._key.proves(body, _DIALLER, self._peer_hello, self._own_hello)
-            if not proven:
-                raise DeniedError(
-                    "peer has a different fleet key",
-                    hint="use the same --fleet-key on all machines of a fleet",
-                )
+            return frame(TYPE_HELLO, encode_hello(self.own))
+        if kind == TYPE_READY and self.peer is not None:
             self.done = True
-            if self._dialled:
-                return frame(
-                    TYPE_PROOF, self._key.proof(_DIALLER, self._own_hello, self._peer_hello)
-                )
             return b""
         raise ProtocolError(f"frame of type {kind} unexpected in this step of the handshake")
 

@@ -53,6 +53,7 @@ from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.protocol.paths import Filler
 from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.security.access.wire import on_link
+from strew.security.certificates.identity import Certified
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 """Messages that may wait for a peer. One that does not read them is disconnected above this."""
@@ -111,6 +112,7 @@ class ControlConnection(asyncio.Protocol):
 
     def __init__(self, link: PeerLink, loops: PayloadLoops) -> None:
         self._link = link
+        self._is_machine = link.certified.is_node
         self._loops = loops
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(CONTROL_FRAME_BYTES_MAX)
@@ -135,7 +137,7 @@ class ControlConnection(asyncio.Protocol):
                     self._link.is_narrow = True
                 elif type(message) is Filler:
                     pass
-                elif on_link(message) and not self._link.closed:
+                elif on_link(message, is_machine=self._is_machine) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:
             self._link.lose(error.message, PeerFault.BREACH)
@@ -165,6 +167,7 @@ class PeerLink:
     def __init__(
         self,
         hello: Hello,
+        certified: Certified,
         host: str,
         dialled: bool,
         owner: LinkOwner,
@@ -180,8 +183,8 @@ class PeerLink:
         self.dialled = dialled
         self.since_s = asyncio.get_running_loop().time()
         self.owner = owner
-        self.is_secured = self.is_certified = False
-        """Whether the link has TLS, and whether the peer showed a certificate of its own."""
+        self.certified = certified
+        """The identity in the peer's certificate."""
         self.closed = False
         self.is_filling = False
         self.rtt_s = 0.0

@@ -5,10 +5,8 @@ Two nodes are connected by a *link*, which is a control connection and a data co
 when the handshakes of both have succeeded. If two nodes dial each other at once, the link that the
 node with the lower id dialled is kept.
 
-A connection may begin with TLS; then the first byte inside TLS decides. The node id that a peer
-claims must match its certificate, if it shows one. A port with a `Keyring` has links only with TLS,
-and in a locked fleet only with peers that have a certificate of the authority. A port without one
-has no TLS.
+A connection may begin with TLS; then the first byte inside TLS decides. A link always has TLS, with
+certificates on both sides, and the node id that a peer claims must match its certificate.
 
 With one port, operators open and announce one address. Chunks do not pass an HTTP library, which
 would cost several times their processor time. The price is that no reverse proxy or TLS terminator
@@ -25,9 +23,7 @@ from functools import partial
 
 import msgspec
 
-from strew.content.reference import Address
-from strew.errors import DeniedError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
+from strew.errors import StrewError, UnavailableError
 from strew.logs import Logger
 from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
 from strew.net.links.handshake import Handshake
@@ -58,12 +54,6 @@ from strew.protocol.messages import PeerId
 from strew.protocol_number import PROTOCOL
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
-from strew.security.certificates.refusals import (
-    ONLY_TLS,
-    is_of_another_key,
-    is_of_unknown_authority,
-    not_certified,
-)
 from strew.tasks import Tasks, until_beat_s
 
 DIAL_S = 5.0
@@ -97,10 +87,6 @@ class Identity(msgspec.Struct, frozen=True):
     zone: str = ""
     epoch: str = msgspec.field(default_factory=lambda: secrets.token_hex(8))
     takes_plain_payload: bool = False
-
-
-class _LockedError(DeniedError):
-    """A dial has reached a process that shows the certificate of an unknown authority."""
 
 
 class Sniffer(asyncio.Protocol):
@@ -139,8 +125,6 @@ class Sniffer(asyncio.Protocol):
         """Start TLS, or close a plain connection that is not allowed. False if it goes on plain."""
         assert self._transport is not None
         keyring = self._port.keyring
-        if keyring is None:
-            return False
         if data[0] == FIRST_BYTE and keyring.server is not None:
             inside = Sniffer(self._port, inside_tls=True)
             secured = SecuredTransport(keyring.server, inside, server_side=True)
@@ -148,10 +132,7 @@ class Sniffer(asyncio.Protocol):
             secured.connection_made(self._transport)
             secured.feed(data)
             return True
-        if keyring.is_hand_made:
-            if not is_peer:
-                self._transport.write(ONLY_TLS)
-        elif not (is_peer or data[0] == FIRST_BYTE):
+        if not (is_peer or data[0] == FIRST_BYTE):
             return False
         self._transport.close()
         return True
@@ -167,16 +148,14 @@ class Port:
     def __init__(
         self,
         identity: Identity,
-        key: FleetKey,
         owner: LinkOwner,
         buckets: RateBuckets,
-        keyring: Keyring | None = None,
+        keyring: Keyring,
         threads: Threads | None = None,
     ) -> None:
         """`threads` are for data connections."""
         self.keyring = keyring
         self._identity = identity
-        self._key = key
         self._owner = owner
         self._buckets = buckets
         self.exempts_own_machine = False
@@ -206,8 +185,8 @@ class Port:
         self.on_path_check: Callable[[], None] = lambda: None
         """Called each time that the round trips of the links have been measured."""
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
-        """Called with the address of an incoming peer connection that sent a Hello and then failed
-        to prove the fleet key, and with the error."""
+        """Called with the address of an incoming peer connection that sent a Hello and was
+        refused, and with the error."""
 
     @property
     def buffers_wanted(self) -> bool:
@@ -243,7 +222,7 @@ class Port:
         if not is_peer:
             assert self._http is not None
             return WebConnection(self._http(), self._set_busy)
-        handshake = Handshake(self._key, self._hello("", "control", b""), self._answer)
+        handshake = Handshake(self._hello("", "control", b""), self._answer)
 
         def failed(error: StrewError) -> None:
             if handshake.peer is not None and self.on_failed_handshake is not None:
@@ -273,17 +252,6 @@ class Port:
             me.takes_plain_payload,
         )
 
-    def _admits(self, *, is_certified: bool) -> bool:
-        return is_certified or self.keyring is None or not self.keyring.is_locked
-
-    def replace_links(self) -> None:
-        """Replace the links that a lock of the fleet does not admit."""
-        for link in list(self.links.values()):
-            if not self._admits(is_certified=link.is_certified):
-                link.lose("replaced by a link with better protection")
-                if link.port:
-                    self._tasks.start(self._redial(link.host, link.port))
-
     def _answer(self, theirs: Hello) -> Hello:
         return self._hello(theirs.session, theirs.channel, secrets.token_bytes(32))
 
@@ -292,18 +260,11 @@ class Port:
     async def dial(self, host: str, port: int) -> PeerLink:
         """Open a link to the node at host:port.
 
-        UnavailableError: no answer in time, or no connection. DeniedError: another fleet key.
+        UnavailableError: no answer in time, or no connection. DeniedError: another fleet.
         ProtocolError: not a strew node, or another protocol version.
         """
-        try:
-            return await self._dial(host, port)
-        except _LockedError:
-            assert self.keyring is not None
-            if not await self.keyring.certify(Address(host, port)):
-                raise not_certified(f"{host}:{port}") from None
-        return await self.dial(host, port)
-
-    async def _dial(self, host: str, port: int) -> PeerLink:
+        if self.keyring.files is None:
+            raise UnavailableError(f"cannot connect to {host}:{port} without a certificate")
         session = secrets.token_hex(8)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
@@ -350,32 +311,16 @@ class Port:
             if not future.done():
                 future.set_exception(error)
 
-        def refused(error: StrewError) -> None:
-            keyring = self.keyring
-            if keyring is not None and secured is not None:
-                if keyring.files is None and is_of_unknown_authority(secured.failure):
-                    error = _LockedError(error.message)
-                elif keyring.takes_derived and is_of_another_key(secured.failure):
-                    error = DeniedError(
-                        "peer has a different fleet key",
-                        hint="use the same --fleet-key on all machines of a fleet",
-                    )
-            failed(error)
-
-        protocol: asyncio.BaseProtocol
-        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, refused)
         loop = asyncio.get_running_loop()
         is_data = channel == "data"
         socket_for = partial(self._paths.socket_for, now=loop.time()) if is_data else small_socket
         try:
-            secured = None
-            if self.keyring is not None:
-                protocol = secured = self._secured(protocol)
-                secured.on_open = partial(allow, HANDSHAKE_S)
+            secured = self._secured(hello, failed)
+            secured.on_open = partial(allow, HANDSHAKE_S)
             sock = await connected(host, port, socket_for)
             allow(DIAL_ROUND_TRIPS * min_rtt_s(sock))
-            transport, _ = await loop.create_connection(lambda: protocol, sock=sock)
-            future.add_done_callback(partial(_close_if_failed, secured or transport))
+            await loop.create_connection(lambda: secured, sock=sock)
+            future.add_done_callback(partial(_close_if_failed, secured))
         except (ValueError, OverflowError):  # addresses come from other nodes
             failed(UnavailableError(f"{host!r}:{port} is not an address"))
         except Exception as error:
@@ -389,10 +334,7 @@ class Port:
         path needs no check."""
         hello = self._hello(link.session, "stripe", secrets.token_bytes(32))
         failed = partial(self.subflow_policy.on_failure, link)
-        protocol: asyncio.BaseProtocol
-        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, failed)
-        if link.is_secured:
-            protocol = self._secured(protocol)
+        protocol = self._secured(hello, failed)
         assert link.sockets is not None
         try:
             async with asyncio.timeout(HANDSHAKE_S):
@@ -401,13 +343,10 @@ class Port:
         except OSError as error:
             failed(error)
 
-    def _secured(self, protocol: asyncio.BaseProtocol) -> SecuredTransport:
-        keyring = self.keyring
-        assert keyring is not None
-        name, shared = keyring.server_name, keyring.all_derived
-        return SecuredTransport(
-            keyring.client, protocol, server_side=False, server_name=name, shared=shared
-        )
+    def _secured(self, hello: Hello, failed: Callable[[StrewError], None]) -> SecuredTransport:
+        """The protocol of a connection that this node dials."""
+        protocol = HandshakeProtocol(Handshake(hello), True, self._established, failed)
+        return SecuredTransport(self.keyring.client, protocol, server_side=False)
 
     def _own_dial(self, host: str, theirs: Hello) -> asyncio.Future[PeerLink] | None:
         """This node's dial to a peer that connects at the same time, if this node's link is the one
@@ -480,15 +419,9 @@ class Port:
     ) -> None:
         """Take over a connection that has finished its handshake. The second one of a dial
         completes the link."""
-        is_certified = _is_certified(transport)
+        certified = transport.get_extra_info(CERTIFIED)
         if hello.channel == "stripe":
             self._add_subflow(hello, transport, rest, dialled)
-            return
-        if not self._admits(is_certified=is_certified):
-            transport.close()
-            dial = self._dials.get(hello.session) if dialled else None
-            if dial is not None and not dial.done():
-                dial.set_exception(UnavailableError("the link has too little protection"))
             return
         key = (hello.node, hello.session)
         other = self._half_open.pop(key, None)
@@ -500,7 +433,7 @@ class Port:
             self._half_open[key] = (hello, transport, rest)
             asyncio.get_running_loop().call_later(HANDSHAKE_S, self._expire, key, transport)
             return
-        is_alike = _is_certified(other[1]) == is_certified
+        is_alike = other[1].get_extra_info(CERTIFIED) == certified
         if other[0].channel == hello.channel or other[0].epoch != hello.epoch or not is_alike:
             transport.abort()
             other[1].abort()
@@ -512,8 +445,9 @@ class Port:
         host, port, *_ = transport.get_extra_info("peername")
         if (zone := certified_zone(transport)) is not None:
             hello = msgspec.structs.replace(hello, zone=zone)
-        link = PeerLink(hello, host, dialled, self._owner, self._encoder, self._link_closed)
-        link.is_secured, link.is_certified = self.keyring is not None, is_certified
+        link = PeerLink(
+            hello, certified, host, dialled, self._owner, self._encoder, self._link_closed
+        )
         link.tunnel_rtt_s = self.tunnels.get((host, port))
         future = self._dials.get(hello.session) if dialled else None
         if not self._replaces(link):
@@ -544,12 +478,12 @@ class Port:
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
         """Give a subflow to its link, or close it. It must come from the same dial as the link, and
-        have the same protection."""
+        have the same identity."""
         link, raw = self.links.get(PeerId(hello.node)), _raw(transport)
         if (
             link is not None
             and (link.epoch, link.session, link.dialled) == (hello.epoch, hello.session, dialled)
-            and link.is_certified == _is_certified(transport)
+            and link.certified == transport.get_extra_info(CERTIFIED)
             and not rest
         ):
             self.subflow_policy.add(link, transport)
@@ -608,11 +542,6 @@ def _close_if_failed(transport: asyncio.Transport, dial: asyncio.Future[PeerLink
     it: the peer must get the alert."""
     if (dial.cancelled() or dial.exception() is not None) and not transport.is_closing():
         transport.abort()
-
-
-def _is_certified(transport: asyncio.Transport) -> bool:
-    """Whether the peer has shown a certificate of its own."""
-    return transport.get_extra_info(CERTIFIED) is not None
 
 
 def _raw(transport: asyncio.Transport) -> asyncio.Transport:

@@ -1,6 +1,6 @@
 """What the node of a ticket accepts from others: only what reading one artifact needs.
 
-A ticket has a fleet key, with which its holder could do all that a member can. So each way into
+The holder of a ticket has its authority, and so can make any certificate. So each way into
 the node asks here, and whatever is not listed is refused, also a route that is added later. Such
 a node has no part in the hash table: gossip tells it who has the artifact.
 """

@@ -1,34 +1,44 @@
-"""Short-lived tokens for printed dashboard addresses.
+"""Tokens for addresses that are given to browsers and other programs.
+
+    KIND MAKER "." END "." MAC
+
+The process that serves an address makes its token, with a secret that no other process has. The
+token names the credential that asked for it, the *maker*, and is valid only as long as that is.
 
 A browser keeps all visited addresses in its history, including the part after `#`. So the token in
-such an address opens the dashboard for one day and allows nothing else. The page exchanges it at
-once for a session token, which a tab keeps as long as it is open. That token can only read, and
-expires after 30 days.
+the address of the dashboard is valid for one day, and allows nothing but to get a session token.
+The page does that at once, and a tab keeps the session token as long as it is open.
 """
 
-from typing import Annotated
+import hmac
+import re
+from typing import Annotated, Final
 
 import msgspec
 
-from strew.fleet_key import TOKEN_CHARS_MAX, FleetKey, same_text
+from strew.security.certificates.keyring import Keyring
 
 LINK_S = 86_400.0
 """How long a printed address opens the dashboard. Lower: it has expired before someone scrolls back
 to it; higher: whoever reads the browser's history later can use it."""
 
 SESSION_S = 30 * 86_400.0
-"""How long an open tab can read. Lower: wall screens need a new sign-in more often; higher: a token
-copied from the network works for longer."""
+"""How long an open tab can read. Lower: wall screens need a new sign-in more often; higher: a
+copied token works for longer."""
 
-LINK = "l."
-SESSION = "s."
-_LABELS = {LINK: b"link", SESSION: b"session"}
+LINK, SESSION = "l.", "s."
+"""The kinds for the dashboard. A session can look at everything, and opens no files."""
+
+BY_TOKEN, BY_CERTIFICATE = "t.", "c."
+"""The kinds that open the files of one artifact, by the credential of their maker."""
+
+_TOKEN: Final = re.compile(r"[a-z]\.([0-9a-f]{16,32})\.([0-9]{1,12})\.[0-9a-f]{32}", re.ASCII)
 
 
 class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Body of POST /api/v1/session: the token of a printed address."""
 
-    link: Annotated[str, msgspec.Meta(max_length=TOKEN_CHARS_MAX)]
+    link: Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class SessionAnswer(msgspec.Struct, frozen=True):
@@ -37,25 +47,24 @@ class SessionAnswer(msgspec.Struct, frozen=True):
     token: str
 
 
-def link_token(key: FleetKey, now_s: float) -> str:
-    """A token for an address printed now. All processes of the fleet accept it."""
-    return _until(key, LINK, int(now_s + LINK_S))
+def make_link(keyring: Keyring, kind: str, maker: str, ends_s: float, about: bytes = b"") -> str:
+    """A token that ends at a unix time; with 0, only its maker ends it. It is valid only together
+    with `about`."""
+    said = f"{kind}{maker}.{int(ends_s)}."
+    mac = hmac.digest(keyring.secret(b"addresses"), said.encode() + about, "sha256")
+    return said + mac.hex()[:32]
 
 
-def session_token(key: FleetKey, now_s: float, life_s: float = SESSION_S) -> str:
-    """A session token for a tab opened now, or for a program. All processes of the fleet accept
-    it."""
-    return _until(key, SESSION, int(now_s + life_s))
+def maker_in(token: str) -> str:
+    """The maker that a token claims, which is not checked; empty if the text has another form."""
+    return found[1] if (found := _TOKEN.fullmatch(token)) else ""
 
 
-def is_open(key: FleetKey, kind: str, token: str, now_s: float) -> bool:
-    """Whether `token` is a valid token of this fleet and kind (LINK or SESSION)."""
-    if len(token) > TOKEN_CHARS_MAX:
+def is_open(keyring: Keyring, kind: str, token: str, now_s: float, about: bytes = b"") -> bool:
+    """Whether this process has made a token of this kind, and it has not expired."""
+    found = _TOKEN.fullmatch(token)
+    if found is None or keyring.files is None:
         return False
-    ends = token.removeprefix(kind).partition(".")[0]
-    ends_s = int(ends) if ends.isascii() and ends.isdigit() else 0
-    return same_text(token, _until(key, kind, ends_s)) and now_s < ends_s
-
-
-def _until(key: FleetKey, kind: str, ends_s: int) -> str:
-    return f"{kind}{ends_s}.{key.proof(_LABELS[kind], str(ends_s).encode()).hex()}"
+    ends_s = int(found[2])
+    is_right = hmac.compare_digest(token, make_link(keyring, kind, found[1], ends_s, about))
+    return is_right and not 0 < ends_s <= now_s

@@ -1,14 +1,14 @@
-"""Read tokens with a scope at nodes, so that a download needs no tracker.
+"""Read tokens at nodes, so that a download needs no tracker.
 
-A tracker gives its nodes the records of these tokens, with a *derived* verifier in place of the
-real one. Trackers do not accept it, so a member cannot use a token there. It depends on the *salt*,
-a public value of the fleet key, so it is useless once that key is replaced. In a locked fleet it
-follows the shared key instead, which rotates at each eviction, and comes with the records. A node
-names the salt in its responses, and the holder of a token signs with the same derived verifier.
+An issuer gives the members the records of these tokens, with a *derived* verifier in place of the
+real one. A client shows a node only that value, as the *node form* of its token. Trackers do not
+accept it, and it gives a member nothing that it lacks. It depends on the *salt*, a public value of
+the shared key, so an evicted machine cannot use it. A node names the salt in its responses.
 """
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 from collections.abc import Iterable
@@ -20,24 +20,27 @@ from strew.content.name_patterns import matches
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.protocol.publication import Publication
 from strew.security.access.reading import Limit
-from strew.security.access.tokens import PIN_BYTES, TOKENS_MAX, Record
+from strew.security.access.tokens import (
+    PIN_BYTES,
+    TOKENS_MAX,
+    Fault,
+    Grant,
+    Record,
+    Tokens,
+    id_of,
+    verifier_of,
+)
 
 TOKEN_SALT: Final = "Token-Salt"
-
-DOWNLOADING: Final = frozenset(
-    ("resolve", "names", "artifact", "manifest", "envelope", "swarm", "node", "files", "fleet-key")
-)
-"""All that a tracker's token allows at a node, by `op` of strew.security.access.routes."""
-
 
 REASONS_MAX = 8
 """Records that come with a shared key. A node that has missed more gets them by gossip."""
 
 
 class SharedKey(msgspec.Struct, frozen=True):
-    """The key of a locked fleet that rotates (strew.agent.trust.key_rotation). `authority` is the
+    """The key that all members share (strew.agent.trust.key_rotation). `authority` is the
     pin of its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons`
-    are the newest records of evictions and of the lock."""
+    are the newest records of evictions."""
 
     authority: Annotated[bytes, msgspec.Meta(max_length=PIN_BYTES)]
     number: int
@@ -53,13 +56,14 @@ class SharedKey(msgspec.Struct, frozen=True):
 
     @property
     def salt(self) -> str:
-        return salt_of(FleetKey(self.secret))
+        """32 hex digits, which are not secret."""
+        return FleetKey(self.secret).proof(b"token salt").hex()[:32]
 
 
 class ReadTokens(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The valid read tokens with a scope of one tracker. Trackers that share a database have the
-    same `issuer`. `version` changes with the tokens, and with the `shared` key that they are
-    derived with, and is empty if there is neither."""
+    """The valid read tokens of one issuer. Trackers that share a database have the same `issuer`.
+    `version` changes with the tokens, and with the `shared` key that they are derived with, and is
+    empty if there is no such key yet."""
 
     issuer: str = ""
     version: str = ""
@@ -82,21 +86,33 @@ class ReadTokens(msgspec.Struct, frozen=True, omit_defaults=True):
         return msgspec.structs.replace(self, tokens=tokens)
 
 
-def salt_of(key: FleetKey) -> str:
-    """The salt of a key: 32 hex digits, which are not secret."""
-    return key.proof(b"token salt").hex()[:32]
-
-
 def derive(verifier: bytes, salt: str) -> bytes:
     """The verifier of a token at nodes."""
     return hmac.digest(verifier, b"strew node 1" + salt.encode("ascii", "replace"), "sha256")
 
 
+def node_form(token: str, salt: str) -> str:
+    """What the holder of a read token shows to a node that has named this salt."""
+    derived = base64.urlsafe_b64encode(derive(verifier_of(token), salt))
+    return f"{id_of(token)}.{derived[:43].decode()}"
+
+
+def check_at_node(readers: Tokens, token: str, salt: str, now: float) -> Grant | Fault:
+    """Check a text with the form of a token, which is a read token or its node form."""
+    token_id, _, secret = token.partition(".")
+    found = readers.check_verifier(token_id, base64.urlsafe_b64decode(secret + "="), now)
+    if found is not Fault.UNKNOWN:
+        return found
+    return readers.check_verifier(token_id, derive(verifier_of(token), salt), now)
+
+
 def readers_of(
-    records: Iterable[Record], issuer: str, salt: str, now: float, shared: SharedKey | None = None
+    records: Iterable[Record], issuer: str, now: float, shared: SharedKey | None
 ) -> ReadTokens:
-    """What nodes get of a tracker's records. `salt` is that of the fleet key."""
-    salt = shared.salt if shared is not None else salt
+    """What members get of an issuer's records."""
+    if shared is None:
+        return ReadTokens(issuer)
+    salt = shared.salt
     tokens = tuple(
         Record(
             id=record.id,
@@ -107,9 +123,7 @@ def readers_of(
             scope=record.scope,
         )
         for record in records
-        if record.role == "read" and record.scope and record.state(now) == "live"
+        if record.role == "read" and record.state(now) == "live"
     )
-    digest = hashlib.sha256(
-        msgspec.json.encode((issuer, tokens, *[salt] * bool(shared)))
-    ).hexdigest()
-    return ReadTokens(issuer, digest[:16] if tokens or shared else "", tokens, shared)
+    digest = hashlib.sha256(msgspec.json.encode((issuer, tokens, salt))).hexdigest()
+    return ReadTokens(issuer, digest[:16], tokens, shared)

@@ -1,7 +1,8 @@
 """Restricts what can be read with credentials that are limited to some names.
 
-A read token can have a scope, and a certificate can contain patterns (strew.security.certificates).
-A request with both may read what both allow. An artifact is readable if one of its names is.
+A token can have a scope, and a certificate can contain patterns (strew.security.certificates). A
+request with both may read what both allow. An artifact is readable if one of its names is, or if
+the caller is known to have it (`KnownArtifacts`). Its id alone opens nothing.
 
 For such a request strew.api.server.gate looks up the operation in RULES and filters the response.
 Operations without a rule are refused, so a new route discloses nothing by mistake.
@@ -10,28 +11,34 @@ Operations without a rule are refused, so a new route discloses nothing by mista
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cache, partial
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.content.name_patterns import any_matches
 from strew.errors import DeniedError
+from strew.limits.bounded import BoundedMap
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import CURRENT
+
+KNOWN_S = 6 * 3600.0
+"""How long a caller may go on with an artifact that has no name in its scope. Lower: a slow upload
+or download fails; higher: a removed version can be read for longer."""
+
+KNOWN_MAX = 16_384
 
 
 class Rule(NamedTuple):
     """The rule for an operation.
 
-    `subject`: the part of the path that must be readable, `id` or `name`. `nameless`: artifacts
-    without a name count as readable, because the caller is about to publish them or belongs to
-    their swarm. `cuts`: the response may contain other names and must be filtered.
+    `subject`: the part of the path that must be readable, `id` or `name`. `cuts`: the response may
+    contain other names and must be filtered.
     """
 
     subject: str = ""
-    nameless: bool = False
     cuts: bool = True
 
 
@@ -41,19 +48,19 @@ RULES: Final[Mapping[str, Rule]] = {
     "releases": Rule(),
     **dict.fromkeys(("transfers", "uploads", "events", "gossip-nodes", "gossip-names"), Rule()),
     **dict.fromkeys(("metrics", "openapi", "targets", "state", "certify-user"), Rule(cuts=False)),
-    **dict.fromkeys(("fleet-key", "departures"), Rule(cuts=False)),
+    "departures": Rule(cuts=False),
     # one artifact or name
     **dict.fromkeys(("artifact", "manifest", "envelope", "contents", "files"), Rule("id")),
-    **dict.fromkeys(("swarm", "board", "report", "gossip-swarm"), Rule("id")),
+    **dict.fromkeys(("swarm", "board", "report", "gossip-swarm", "address-token"), Rule("id")),
     "resolve": Rule("name"),
     **dict.fromkeys(("history", "save-history"), Rule("name", cuts=False)),
-    # for members and publishers whose certificate is limited
-    **dict.fromkeys(("announce", "fetch"), Rule(nameless=True)),
+    # for members and publishers
+    **dict.fromkeys(("announce", "fetch"), Rule()),
     **dict.fromkeys(("telemetry", "readers", "certify", "probe"), Rule(cuts=False)),
-    **dict.fromkeys(("transfer", "upload", "take"), Rule("id", nameless=True)),
-    **dict.fromkeys(("verify", "priority"), Rule("id", nameless=True)),
-    "import": Rule("name", nameless=True, cuts=False),
-    **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name", nameless=True)),
+    **dict.fromkeys(("upload", "take"), Rule()),  # the body shows that the caller has the artifact
+    **dict.fromkeys(("transfer", "verify", "priority"), Rule("id")),
+    "import": Rule("name", cuts=False),
+    **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name")),
     **dict.fromkeys(
         ("access", "tokens", "token-new", "token-revoke", "evict", "set-state"), Rule(cuts=False)
     ),
@@ -74,27 +81,53 @@ _EMPTIED: Final[Mapping[str, Any]] = {
 _GONE: Final = object()
 
 
+class KnownArtifacts:
+    """The artifacts that callers with a limit have sent to this process, or have begun to download
+    from it. A push needs that before its artifact has a name, and a download after the name has
+    moved on. Only a caller that has had the files, or could read them, has their manifest."""
+
+    def __init__(self) -> None:
+        self._until_s: BoundedMap[tuple[str, str], float] = BoundedMap(KNOWN_MAX)
+
+    def add(self, holder: str, artifact: str) -> None:
+        self._until_s[holder, artifact] = clocks.monotonic_s() + KNOWN_S
+
+    def has(self, holder: str, artifact: str) -> bool:
+        until_s = self._until_s.get((holder, artifact))
+        return until_s is not None and clocks.monotonic_s() < until_s
+
+
 class Limit(msgspec.Struct, frozen=True):
-    """The names that a request may read. `patterns` has a tuple for each credential; a name must
-    match one pattern of each. `names` returns the index of all known names, `upcoming` the name
-    that an artifact is about to get."""
+    """The names that a request or a peer may read. `patterns` has a tuple for each credential; a
+    name must match one pattern of each. `holders` are the ids of these credentials. `names` returns
+    the index of all known names, `upcoming` the name that an artifact is about to get."""
 
     patterns: tuple[tuple[str, ...], ...]
     names: Callable[[], NameIndex]
     upcoming: Callable[[str], str] = lambda artifact: ""
-    files_token: Callable[[ArtifactId], str] | None = None
-    """Makes the token of an artifact's files, if the credential itself opens files."""
+    holders: tuple[str, ...] = ()
+    known: KnownArtifacts = msgspec.field(default_factory=KnownArtifacts)
 
     def has(self, reference: str) -> bool:
         """Whether this NAME:TAG is readable."""
         return all(any_matches(patterns, reference) for patterns in self.patterns)
 
-    def has_artifact(self, artifact: str, *, nameless: bool = False) -> bool:
-        """Whether one of an artifact's names is readable; `nameless` if it has none."""
+    def has_name_of(self, artifact: str) -> bool:
+        """Whether one of an artifact's names is readable, or the one that it is about to get."""
         records = self.names().of_artifact(artifact)
-        if records:
-            return any(self.has(record.reference) for record in records)
-        return nameless or self._has_text(self.upcoming(artifact))
+        is_named = any(self.has(record.reference) for record in records)
+        return is_named or self._has_text(self.upcoming(artifact))
+
+    def has_artifact(self, artifact: str) -> bool:
+        """Whether an artifact is readable."""
+        return self.has_name_of(artifact) or any(
+            self.known.has(holder, artifact) for holder in self.holders
+        )
+
+    def add_artifact(self, artifact: str) -> None:
+        """Note that the caller has an artifact; see `KnownArtifacts`."""
+        for holder in self.holders:
+            self.known.add(holder, artifact)
 
     def check(self, op: str, artifact: ArtifactId | None, reference: str | None) -> None:
         """Check the artifact or name in a request. Raises DeniedError if it is not readable, and
@@ -105,11 +138,11 @@ class Limit(msgspec.Struct, frozen=True):
         if rule.subject == "name" and reference is not None and not self.has(reference):
             raise self._denied(reference)
         if rule.subject == "id" and artifact is not None:
-            self.check_artifact(artifact, nameless=rule.nameless)
+            self.check_artifact(artifact)
 
-    def check_artifact(self, artifact: str, *, nameless: bool) -> None:
+    def check_artifact(self, artifact: str) -> None:
         """Raises DeniedError unless the artifact is readable."""
-        if not self.has_artifact(artifact, nameless=nameless):
+        if not self.has_artifact(artifact):
             raise self._denied(artifact)
 
     def _denied(self, subject: str) -> DeniedError:
@@ -127,7 +160,7 @@ class Limit(msgspec.Struct, frozen=True):
         if not rule.cuts:
             return body
         value = msgspec.json.decode(body)
-        has_artifact = cache(partial(self.has_artifact, nameless=rule.nameless))
+        has_artifact = cache(self.has_artifact)
 
         if isinstance(value, dict):  # the subject itself was checked by `check`
             return msgspec.json.encode(self._cut_fields(value, has_artifact))

@@ -1,4 +1,4 @@
-"""All HTTP routes of nodes and trackers, with the roles that they admit.
+"""All HTTP routes of nodes and trackers, with the role that each needs.
 
 Both services mount their handlers by the `op` of a route, so a handler without a route cannot be
 mounted, and a route without a role admits nobody. tests/security/access/test_routes.py requests
@@ -21,22 +21,19 @@ class Pass(Enum):
     OPEN = "open"
     """None. The response discloses nothing about the fleet."""
     FILES = "files"
-    """The artifact's read token (FleetKey.read_token), in the query or as a bearer token, or a
-    node's token. Such addresses are given to other programs."""
+    """A credential that downloads, or the token of an address in the query (see
+    strew.security.access.links). Such addresses are given to other programs."""
     MIRROR = "mirror"
     """The caller's address; see strew.mirrors. The Authorization header is meant for the source,
     not for strew."""
     JOIN = "join"
-    """A join token, the fleet key or the key of a certificate, which the handler checks; see
+    """A join token or the key of a certificate, which the handler checks; see
     strew.security.access.joining. Failed attempts are limited."""
 
 
-Admits = frozenset[Role] | Pass
+Admits = Role | Pass
 
-READ: Final = frozenset((Role.READ, Role.NODE, Role.PUBLISH, Role.ADMIN))
-NODE: Final = frozenset((Role.NODE,))
-PUBLISH: Final = frozenset((Role.PUBLISH,))
-ADMIN: Final = frozenset((Role.ADMIN,))
+READ, GUEST, NODE, PUBLISH, ADMIN = Role
 
 POST_TYPES: Final = frozenset(("application/json", "application/octet-stream"))
 """Content types of a POST. A page of another site can make a browser send a POST, but only with one
@@ -62,13 +59,6 @@ class Route(msgspec.Struct, frozen=True):
     uncounted: bool = False
     """No rate limit: the response costs no more than a refusal, or the handler has its own
     limit."""
-
-    @property
-    def signed(self) -> bool:
-        """Whether requests must be signed, because they may change something; see
-        strew.security.access.signing. Bearer tokens are also accepted over TLS, and without it
-        unless the setting `signed-requests` is on."""
-        return isinstance(self.admits, frozenset) and Role.READ not in self.admits
 
 
 _V1 = "/api/v1"
@@ -114,7 +104,6 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/nodes/{{node}}", "machine", READ),
     Route("GET", f"{_V1}/events", "events", READ, held=True),
     Route("GET", f"{_V1}/state", "state", READ),
-    Route("GET", f"{_V1}/fleet-key", "fleet-key", READ),
     Route("GET", f"{_V1}/node", "node", READ),
     Route("GET", f"{_V1}/transfers", "transfers", READ),
     Route("GET", f"{_V1}/transfers/{{id}}", "transfer", READ),
@@ -122,6 +111,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/gossip/nodes", "gossip-nodes", READ),
     Route("GET", f"{_V1}/gossip/names", "gossip-names", READ),
     Route("GET", f"{_V1}/gossip/swarms/{{id}}", "gossip-swarm", READ),
+    Route("GET", f"{_V1}/artifacts/{{id}}/address-token", "address-token", Pass.FILES),
     Route("GET", "/files/{id}/{path:.*}", "files", Pass.FILES, held=True),
     # downloads by other programs through this node
     Route("GET", "/url/{url:.+}", "url", Pass.MIRROR, held=True),
@@ -130,17 +120,18 @@ ROUTES: Final[tuple[Route, ...]] = (
     *(Route(method, "/hf/{path:.*}", op, Pass.MIRROR) for method, op in HF_WRITES.items()),
     Route("GET", _OCI, "oci", Pass.MIRROR, held=True),
     *(Route(method, _OCI, op, Pass.MIRROR) for method, op in OCI_WRITES.items()),
-    # for nodes
-    Route("POST", f"{_V1}/announce", "announce", NODE),
-    Route("POST", f"{_V1}/telemetry", "telemetry", NODE),
+    # for machines, and for commands that take part in a transfer
+    Route("POST", f"{_V1}/announce", "announce", GUEST),
+    Route("POST", f"{_V1}/telemetry", "telemetry", GUEST),
+    Route("POST", f"{_V1}/models", "import-model", GUEST, held=True),
+    Route("POST", f"{_V1}/probe", "probe", GUEST),
+    # for machines
     Route("POST", f"{_V1}/readers", "readers", NODE),
     Route("POST", f"{_V1}/rows", "rows", NODE),
     Route("POST", f"{_V1}/gossip", "gossip", NODE),
     Route("POST", f"{_V1}/transfers", "fetch", NODE),
     Route("POST", f"{_V1}/certificates", "certify", NODE),
     Route("POST", f"{_V1}/readings", "reading", NODE, held=True),
-    Route("POST", f"{_V1}/models", "import-model", NODE, held=True),
-    Route("POST", f"{_V1}/probe", "probe", NODE),
     # for publishers
     Route("POST", f"{_V1}/user-certificates", "certify-user", PUBLISH),
     Route("PUT", f"{_V1}/artifacts/{{id}}/manifest", "upload", PUBLISH),
@@ -161,14 +152,13 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("PUT", f"{_V1}/state", "set-state", ADMIN),
     Route("POST", f"{_V1}/evictions", "evict", ADMIN),
     Route("POST", f"{_V1}/join/challenge", "join-challenge", Pass.OPEN, uncounted=True),
-    Route("POST", f"{_V1}/join", "join", Pass.JOIN, uncounted=True),
     Route("POST", f"{_V1}/enrolments", "enrol", Pass.JOIN, uncounted=True),
     Route("POST", f"{_V1}/renewals", "renew", Pass.JOIN),
     Route("POST", f"{_V1}/fellows", "fellows", Pass.JOIN, held=True),
 )
 
-PLAIN_WHEN_LOCKED: Final = frozenset(("healthz", "readyz", "authority"))
-"""Besides the mirrors, these operations answer without TLS in a locked fleet."""
+PLAIN: Final = frozenset(("healthz", "readyz", "authority"))
+"""Besides the mirrors, these operations answer other machines without TLS."""
 
 
 def route_of(op: str) -> Route:

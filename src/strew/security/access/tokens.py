@@ -3,10 +3,9 @@
 A token is `id.secret`. The id is public: it identifies the record, and appears in logs and lists.
 The secret has 256 random bits, or 128 and the *pin*, a digest of the tracker's authority by which
 the holder recognises the tracker (strew.security.certificates.authority). Only an HMAC of it is
-stored, the *verifier* (RFC 2104, keyed by the secret, over the id). Token holders sign requests
-with the verifier (strew.security.access.signing), so the records are secret too. Unlike the role
-tokens derived from the fleet key, which all members share, these tokens can be revoked, expire, and
-can be limited to some names.
+stored, the *verifier* (RFC 2104, keyed by the secret, over the id). A machine proves its join
+token with the verifier (strew.security.access.joining), so the records are secret too. Tokens can be
+revoked, expire, and can be limited to some names.
 
 This module has no clock and no random generator: callers pass unix time as `now`, and random bytes.
 """
@@ -17,7 +16,7 @@ import base64
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -32,12 +31,12 @@ if TYPE_CHECKING:
 
 TokenRole = Literal["publish", "admin", "read", "join"]
 
-ROLES: Final[dict[TokenRole, Role]] = {
-    "publish": Role.PUBLISH,
-    "admin": Role.ADMIN,
-    "read": Role.READ,
-    "join": Role.JOIN,
+ROLES: Final[dict[TokenRole, frozenset[Role]]] = {
+    "publish": frozenset((Role.READ, Role.PUBLISH)),
+    "admin": frozenset((Role.READ, Role.ADMIN)),
+    "read": frozenset((Role.READ,)),
 }
+"""What tokens may do. A join token allows no request: joining has its own protocol."""
 
 ID_BYTES = 8
 """The length of a token's id. Ids must be unique, not secret."""
@@ -79,7 +78,7 @@ others for programs. Lower: they expire while in use; higher: a lost token stays
 
 LIFE_MAX_S = 366 * DAY_S
 JOIN_LIFE_MAX_S = 7 * DAY_S
-"""The longest lifetime of a join token for one machine. A join token reveals the fleet key, so it
+"""The longest lifetime of a join token for one machine. It lets in a machine for good, so it
 must not be valid for long. One for many machines may last as long as other tokens, because it is
 built into their image."""
 
@@ -97,46 +96,40 @@ SCOPE_CHARS_MAX = PATTERN_CHARS_MAX + 2
 ENDED_KEPT_S = 7 * DAY_S
 """How long used, revoked and expired tokens are still listed."""
 
-BY_FLEET_KEY: Final = "fleet"
-
 _DOMAIN = b"strew token 1"
 
 
 class Fault(StrEnum):
-    """Why a credential is rejected. Except for `UNKNOWN` and `UNREADABLE`, only callers with the
-    right secret are told."""
+    """Why a credential is rejected. Except for `UNKNOWN`, only callers with the right secret are
+    told."""
 
     UNKNOWN = "unknown"
     EXPIRED = "expired"
     REVOKED = "revoked"
-    MEMBER = "member"
-    """Derived from the fleet key, but publishing needs a token here."""
     JOINS = "joins"
     """A join token, which allows no request."""
-    UNREADABLE = "unreadable"
-    """The signature has an unknown format."""
-    STALE = "stale"
-    """Signed with an expired nonce, or with one of another process."""
-    REPEATED = "repeated"
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """What a credential allows. `by` is the id of a token, or `fleet` for the fleet key."""
+    """What a credential allows. `by` is the id of a token, or that in a certificate. `kind` is the
+    role of a token, or else says what the certificate is. `scope` has the patterns of the names
+    that it may read and publish, and is empty for all names."""
 
-    role: Role
-    by: str = BY_FLEET_KEY
+    roles: frozenset[Role]
+    kind: str
+    by: str
     scope: str = ""
-    only_downloads: bool = False
-    """Whether the credential is a tracker's token, shown to a node."""
+    downloads: bool = False
+    """Whether it opens the files of artifacts."""
 
     def may_name(self, reference: str) -> bool:
-        """Whether the credential may publish this NAME:TAG."""
-        return not self.scope or any_matches(self.scope.split(","), reference)
+        """Whether this NAME:TAG is within the scope."""
+        return not self.scope or any_matches(self.patterns, reference)
 
     @property
-    def reads(self) -> tuple[str, ...]:
-        """Patterns of readable names; empty for all names."""
-        return tuple(self.scope.split(",")) if self.scope and self.role is Role.READ else ()
+    def patterns(self) -> tuple[str, ...]:
+        """The patterns of the scope."""
+        return tuple(self.scope.split(",")) if self.scope else ()
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -163,8 +156,6 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
     """Whether the token has a pin."""
-    gets_key: bool = False
-    """Whether its holder may have the fleet key, with which a command exchanges chunks."""
     owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """The id of the process that has the token in `admin.token`."""
     tracker: bool = False
@@ -204,6 +195,16 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.used_s:
             return "used"
         return "expired" if 0 < self.expires_s <= now else "live"
+
+    def grant(self, now: float) -> Grant | Fault:
+        """What the holder of the token may do now. Monitoring needs no files, so a read token
+        downloads only if it has a scope."""
+        if self.role == "join":
+            return Fault.JOINS
+        if (state := self.state(now)) != "live":
+            return Fault.REVOKED if state == "revoked" else Fault.EXPIRED
+        downloads = self.role == "publish" or bool(self.scope)
+        return Grant(ROLES[self.role], self.role, self.id, self.scope, downloads)
 
     def ended_s(self, now: float) -> float:
         """When the token became invalid; `now` if it is valid."""
@@ -279,8 +280,8 @@ def id_of(token: str) -> str:
     return token.partition(".")[0]
 
 
-def may_get_key(token: str) -> bool:
-    """Whether it is worth asking for the fleet key with a token."""
+def may_publish(token: str) -> bool:
+    """Whether it is worth asking for a certificate with a token."""
     return is_token(token) and bool(int(token[:2], 16) & _PUBLISHES)
 
 
@@ -293,7 +294,7 @@ def pin_of(token: str) -> bytes:
 
 
 def verifier_of(token: str) -> bytes:
-    """What the issuer stores, and what requests are signed with; 32 bytes."""
+    """What the issuer stores of a token; 32 bytes."""
     token_id, _, secret = token.partition(".")
     return hmac.new(secret.encode(), _DOMAIN + token_id.encode(), hashlib.sha256).digest()
 
@@ -390,7 +391,6 @@ class Tokens:
             scope=scope,
             uses=uses,
             pinned=bool(pin),
-            gets_key=role == "publish",
             tracker=tracker,
             ephemeral=ephemeral,
         )
@@ -417,27 +417,16 @@ class Tokens:
     # --- checking --------------------------------------------------------------------------------
 
     def check(self, text: str, now: float) -> Grant | Fault:
-        """Check a bearer token, in constant time.
-
-        Join tokens are rejected: they must not be sent in the clear.
-        """
+        """Check a bearer token, in constant time."""
         if not is_token(text):
             return Fault.UNKNOWN
-        shown = verifier_of(text)
-        return self.grant(id_of(text), lambda kept: hmac.compare_digest(shown, kept), now)
+        return self.check_verifier(id_of(text), verifier_of(text), now)
 
-    def grant(self, token_id: str, proves: Callable[[bytes], bool], now: float) -> Grant | Fault:
-        """Check a credential by its id. `proves` is called with the verifier."""
+    def check_verifier(self, token_id: str, shown: bytes, now: float) -> Grant | Fault:
+        """Check a token by its id and its verifier, in constant time."""
         record = self._records.get(token_id)
-        proved = proves(record.verifier if record is not None else bytes(32))
-        if record is None or not proved:
-            return Fault.UNKNOWN
-        if record.role == "join":
-            return Fault.JOINS
-        state = record.state(now)
-        if state != "live":
-            return Fault.REVOKED if state == "revoked" else Fault.EXPIRED
-        return Grant(ROLES[record.role], record.id, record.scope)
+        is_right = hmac.compare_digest(shown, record.verifier if record is not None else bytes(32))
+        return record.grant(now) if record is not None and is_right else Fault.UNKNOWN
 
     # --- revoking --------------------------------------------------------------------------------
 

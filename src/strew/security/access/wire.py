@@ -13,7 +13,7 @@ from typing import Final, get_args
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
 from strew.protocol import gateways, hidden, messages, packing, paths, streams
-from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
+from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_READY
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
 from strew.protocol.resting import Rest
@@ -23,13 +23,13 @@ class Proof(Enum):
     """Required authentication."""
 
     NOTHING_YET = "nothing yet"
-    """None: the message is part of the handshake, in which both sides answer each other's nonce
-    with an HMAC (strew.net.links.handshake)."""
+    """A certificate: the message is part of the handshake (strew.net.links.handshake)."""
     LINK = "link"
     """The connection has finished the handshake and belongs to a link."""
+    MACHINE = "machine"
+    """The same, and its certificate is that of a machine, not of a command."""
     ENCRYPTED = "encrypted"
-    """The datagram is encrypted with a key derived from the fleet key
-    (strew.net.encryption.datagram_cipher)."""
+    """The datagram is encrypted with the shared key (strew.net.encryption.datagram_cipher)."""
     ENCRYPTED_OR_OPEN = "encrypted or open"
     """The datagram is encrypted, or plain with `--dht-open`. Such messages are only hints: an
     address is trusted after it has returned what was sent to it (strew.discovery.dht)."""
@@ -37,7 +37,7 @@ class Proof(Enum):
 
 FRAMES: Final[Mapping[int, Proof]] = {
     TYPE_HELLO: Proof.NOTHING_YET,
-    TYPE_PROOF: Proof.NOTHING_YET,
+    TYPE_READY: Proof.NOTHING_YET,
     TYPE_CHUNK: Proof.LINK,
     TYPE_BREAK: Proof.LINK,
 }
@@ -68,8 +68,8 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     gateways.Inlet: Proof.LINK,
     hidden.ManifestWanted: Proof.LINK,
     hidden.NarrowPath: Proof.LINK,
-    hidden.NewName: Proof.LINK,
-    Rest: Proof.LINK,
+    hidden.NewName: Proof.MACHINE,
+    Rest: Proof.MACHINE,
     hidden.ManifestPart: Proof.LINK,
     packing.Unpacks: Proof.LINK,
     paths.Attached: Proof.LINK,
@@ -97,9 +97,10 @@ def begins_link(kind: int) -> bool:
     return FRAMES.get(kind) is Proof.NOTHING_YET
 
 
-def on_link(message: Wire) -> bool:
-    """Whether a control message is allowed on an established link."""
-    return CONTROL.get(type(message)) is Proof.LINK
+def on_link(message: Wire, *, is_machine: bool) -> bool:
+    """Whether a control message is allowed on an established link to a machine or a command."""
+    proof = CONTROL.get(type(message))
+    return proof is Proof.LINK or (is_machine and proof is Proof.MACHINE)
 
 
 def in_datagram(message: Datagram, *, encrypted: bool) -> bool:

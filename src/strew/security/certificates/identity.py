@@ -20,7 +20,8 @@ import asyncio
 import datetime
 import hashlib
 import secrets
-from typing import TYPE_CHECKING
+import ssl
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import msgspec
@@ -106,6 +107,11 @@ class Certified(msgspec.Struct, frozen=True):
         """Whether the certificate belongs to one node, and not to a user."""
         return len(self.digits) == NODE_DIGITS
 
+    @property
+    def token(self) -> str:
+        """The id of the token for which a user has got the certificate; empty for all others."""
+        return self.enrolment.token if self.enrolment is not None and not self.is_node else ""
+
     def owns(self, peer: str) -> bool:
         """Whether the holder may use the node id `peer`."""
         is_own = peer.startswith(self.digits) or peer == self._command_id(peer[:COMMAND_DIGITS])
@@ -147,10 +153,10 @@ def is_due(certificate: x509.Certificate, now: datetime.datetime) -> bool:
     return not since <= now < since + RENEW_AT_RATIO * (until - since)
 
 
-def certified_reads(transport: asyncio.BaseTransport | None) -> tuple[str, ...]:
-    """Patterns of names that a connection's certificate can read; empty for all names."""
-    certified = transport.get_extra_info(CERTIFIED) if transport is not None else None
-    return certified.reads if isinstance(certified, Certified) else ()
+def expiry_of(tls: ssl.SSLObject) -> float:
+    """The unix time at which the certificate of a connection's peer expires."""
+    shown: Any = tls.getpeercert()
+    return ssl.cert_time_to_seconds(shown["notAfter"])
 
 
 def certified_zone(transport: asyncio.BaseTransport | None) -> str | None:
@@ -160,11 +166,11 @@ def certified_zone(transport: asyncio.BaseTransport | None) -> str | None:
 
 
 def require_certified(transport: asyncio.BaseTransport | None, peer: str) -> None:
-    """Raises DeniedError if a connection's certificate does not belong to `peer`. Without TLS, as
-    in profile lab, there is nothing to check."""
+    """Raises DeniedError unless a connection has a certificate that belongs to `peer`."""
     certified = transport.get_extra_info(CERTIFIED) if transport is not None else None
-    if isinstance(certified, Certified):
-        certified.require(peer)
+    if not isinstance(certified, Certified):
+        raise DeniedError(f"peer {peer[:NODE_DIGITS]!a} has shown no certificate")
+    certified.require(peer)
 
 
 def read_uri(pattern: str) -> str:

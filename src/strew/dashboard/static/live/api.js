@@ -1,8 +1,6 @@
 // Requests to the API of the process that served this page.
 import { signOut, token } from "./session.js";
 
-const LOCKED = `The fleet is locked: open ${location.host} with https, and give it a read token.`;
-
 export class Refused extends Error {
   constructor(status, problem) {
     super(problem.detail || `the answer was ${status}`);
@@ -33,7 +31,6 @@ export async function open(path, { signal, headers = {} } = {}) {
     // not a problem document, for example from a proxy: only the status is known
   }
   if (answer.status === 401) signOut();
-  else if (answer.status === 403 && answer.headers.get("Strew-Fleet") === "locked") signOut(LOCKED);
   throw new Refused(answer.status, problem);
 }
 
