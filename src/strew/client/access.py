@@ -30,7 +30,7 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
-from strew.security.access.tokens import may_get_key
+from strew.security.access.tokens import may_publish
 from strew.security.certificates.keyring import Keyring
 from strew.settings.settings import Settings
 
@@ -91,7 +91,7 @@ class Access:
     def is_peer(self) -> bool:
         """Whether the command can have peer links. With a token, that is known after `certify`."""
         token = self.settings.token
-        return not token or (may_get_key(token) and self.tls.keyring.files is not None)
+        return not token or (may_publish(token) and self.tls.keyring.files is not None)
 
     async def certify(self) -> None:
         """Get the certificate for a token that earns one. During an outage the access may stay
@@ -104,7 +104,7 @@ class Access:
             with suppress(*OUTAGE):
                 await self.tls.keyring.certify(self.settings.at[0])
 
-        if not self.is_peer and may_get_key(self.settings.token or ""):
+        if not self.is_peer and may_publish(self.settings.token or ""):
             await self.ask(at_tracker, saved)
 
     async def require_peer(self, purpose: str) -> None:

@@ -15,6 +15,7 @@ from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.links.arrivals import Arrivals
+from strew.agent.links.limited import LimitedPeer
 from strew.agent.links.manifests import LinkManifests
 from strew.agent.links.shortcuts import Shortcuts
 from strew.agent.links.storing import StoreThread
@@ -66,6 +67,8 @@ from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import LinkRests
 from strew.protocol.sites import NEAR_S
 from strew.security.access.confinement import Confinement
+from strew.security.access.reading import Limit
+from strew.security.certificates.identity import Certified
 from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
@@ -109,6 +112,9 @@ class Links:
         self._repairs = repairs
         self._doubted: dict[int, set[int]] = {}
         """For each swarm in which a check runs, the chunks that wait for the next one."""
+        self.limit_of: Callable[[Certified], Limit | None] = lambda certified: None
+        """What the holder of a certificate may read. The process sets it before it listens."""
+        self._limited: dict[PeerLink, LimitedPeer] = {}
         self.port = Port(identity, self, buckets, keyring, payload_threads)
         self._pacer = pacer
         pacer.is_small = self._is_small
@@ -208,7 +214,8 @@ class Links:
         link = self.port.links.get(action.peer)
         manifest = self._swarms.manifests.get(action.swarm)
         is_streamed, fresh = action.role == Role.STREAMED, self._arrivals.fresh
-        if link is None or manifest is None:
+        limited = self._limited.get(link) if link is not None else None
+        if link is None or manifest is None or (limited and not limited.may_read(action.swarm)):
             if not is_streamed:  # a stream would try again at once; it ends with its link
                 self._driver.tell(action.not_sent())
         elif is_streamed and fresh is not None and self._sending.send_fresh(link, action, *fresh):
@@ -302,6 +309,9 @@ class Links:
     # --- links (LinkOwner) -----------------------------------------------------------------------
 
     def link_up(self, link: PeerLink) -> None:
+        if (limit := self.limit_of(link.certified)) is not None:
+            limited = LimitedPeer(limit, self._swarms.manifests, is_machine=link.certified.is_node)
+            self._limited[link], link.may_send = limited, limited.may_know
         self.sampler.wake()
         event = LinkUp(link.peer, link.host, link.port, link.zone, link.dialled, link.rtt_s)
         self._driver.tell(event)
@@ -314,6 +324,7 @@ class Links:
         self._pacer.distance_changed(link)
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
+        self._limited.pop(link, None)
         self.sampler.links.on_close(link)
         self._pacer.link_lost(link)
         self._packs.link_lost(link)
@@ -326,6 +337,10 @@ class Links:
     def on_message(self, link: PeerLink, message: Wire) -> None:
         if self._confinement is not None and not self._confinement.admits_message(message):
             return
+        if (limited := self._limited.get(link)) is not None:
+            if (taken := limited.taken(message)) is None:
+                return
+            message = taken
         if type(message) is ManifestWanted or type(message) is ManifestPart:
             self.link_manifests.on_message(link, message, is_confined=self._confinement is not None)
         elif type(message) is Unpacks:

@@ -23,7 +23,7 @@ from strew.limits.bounded import BoundedMap
 from strew.protocol.addresses import parse_ip
 from strew.protocol_number import HEADER, OWN, UNNUMBERED, MismatchError, require_protocol
 from strew.security.access.node_tokens import TOKEN_SALT, node_form
-from strew.security.access.tokens import id_of, may_get_key
+from strew.security.access.tokens import id_of, may_publish
 from strew.security.certificates.identity import TRACKER_HOST
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.refusals import (
@@ -97,7 +97,7 @@ class Negotiator:
             channel = Channel(keyring.checking_client, None, token)
         elif not keyring.is_hand_made and address not in self._nodes:
             channel = Channel(keyring.issuer_client, TRACKER_HOST, token)
-        elif may_get_key(token) and await keyring.certify(address):
+        elif may_publish(token) and await keyring.certify(address):
             return Channel(self._context_for(address, is_named))
         else:
             channel = Channel(self._context_for(address, is_named))

@@ -81,7 +81,7 @@ STRANGER_PER_S = 50.0
 STRANGER_BURST = 500
 """Requests from one address with an invalid credential or none, and to unknown paths; those for the
 dashboard's page are counted separately. Health checks are not counted: a supervisor behind a proxy
-is not refused for the requests of others. Lower: clients with an old token get the reason late; higher:
+is not refused for the requests of others. Lower: a wrong token is told its reason late; higher:
 a flood costs more than its refusal."""
 
 MISMATCHES_LOGGED_MAX = 20_000

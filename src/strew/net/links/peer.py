@@ -185,6 +185,9 @@ class PeerLink:
         self.owner = owner
         self.certified = certified
         """The identity in the peer's certificate."""
+        self._is_machine = certified.is_node
+        self.may_send: Callable[[Wire], bool] | None = None
+        """Set by the owner if the peer may not hear of all artifacts."""
         self.closed = False
         self.is_filling = False
         self.rtt_s = 0.0
@@ -336,7 +339,11 @@ class PeerLink:
     # --- sending ---------------------------------------------------------------------------------
 
     def send(self, message: Wire) -> None:
-        if self._control is not None and not self.closed:
+        """Send a message, unless the peer's certificate does not allow it."""
+        is_allowed = self._is_machine or on_link(message, is_machine=False)
+        if self.may_send is not None and not self.may_send(message):
+            return
+        if is_allowed and self._control is not None and not self.closed:
             self._control.send(self._encoder.encode(message))
 
     def send_chunk(

@@ -4,8 +4,8 @@ A token is `id.secret`. The id is public: it identifies the record, and appears 
 The secret has 256 random bits, or 128 and the *pin*, a digest of the tracker's authority by which
 the holder recognises the tracker (strew.security.certificates.authority). Only an HMAC of it is
 stored, the *verifier* (RFC 2104, keyed by the secret, over the id). A machine proves its join
-token with the verifier (strew.security.access.joining), so the records are secret too. Tokens can be
-revoked, expire, and can be limited to some names.
+token with the verifier (strew.security.access.joining), so the records are secret too. Tokens can
+be revoked, expire, and can be limited to some names.
 
 This module has no clock and no random generator: callers pass unix time as `now`, and random bytes.
 """
