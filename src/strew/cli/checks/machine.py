@@ -26,13 +26,15 @@ from typing import Literal
 
 from strew import __version__, clocks
 from strew.agent.trust.hand_made import HandMade
-from strew.client.machine.data_folders import is_loopback
-from strew.client.machine.key_lookup import fleet_key
+from strew.agent.trust.protection import hand_made_for
+from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError
 from strew.net.sockets.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
+from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.refusals import refusal
+from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import GIB, MIB, format_size
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
@@ -78,6 +80,9 @@ ANSWER_WITHIN_S = 1.0
 
 REASON_BYTES_MAX = 2048
 
+CREDENTIAL = "credential"
+NEW_TOKEN = "make a token at the tracker with 'strew token new'"
+
 LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
 """Libraries with compiled parts, which can be missing although pip succeeded."""
 
@@ -105,7 +110,7 @@ def check_machine(settings: Settings) -> Iterator[Finding]:
         _target_folder,
         _disk_speed,
         _port,
-        _fleet_key,
+        _credential,
         _certificate,
         _trackers,
     )
@@ -149,9 +154,9 @@ def _libraries(_: Settings) -> Iterator[Finding]:
 
 
 def _certificate(settings: Settings) -> Iterator[Finding]:
-    """In profile strict, check the certificate files and whether renewal works."""
+    """Check the files of a hand-made certificate, and whether renewal works."""
     try:
-        security = HandMade.from_settings(settings)
+        security = hand_made_for(settings)
     except ConfigurationError as error:
         yield Finding("certificate", "failed", error.message, error.hint)
         return
@@ -336,25 +341,26 @@ def _trouble(address: Address, kind: socket.SocketKind, name: str) -> Finding | 
     return None
 
 
-def _fleet_key(settings: Settings) -> Iterator[Finding]:
-    remedy = ""
-    for address in settings.join or (settings.listen, *settings.at):
-        try:
-            fleet_key(settings, address)
-        except ConfigurationError as error:
-            remedy = remedy or error.hint
-        else:
-            where = "set" if settings.fleet_key else f"found on this machine, for {address}"
-            yield Finding("fleet key", "ok", where)
-            return
-    if settings.join_token is not None:
-        detail = "not here yet: the first start of the node gets it with the join token"
-        yield Finding("fleet key", "ok", detail)
+def _credential(settings: Settings) -> Iterator[Finding]:
+    """How a node with these settings gets into its fleet. `_certificate` checks a hand-made one."""
+    trackers = (folder for address in settings.join for folder in folders_listening_at(address))
+    if settings.tls_cert is not None:
         return
-    if settings.token is not None and not settings.join:
-        yield Finding("fleet key", "ok", "not needed: commands use the token")
+    if settings.data is not None and has_enrolled(settings.data):
+        detail = "this machine has joined, and has its certificate"
+    elif settings.join_token is not None:
+        detail = "the node joins with its join token at its first start"
+    elif settings.fleet_key is not None:
+        detail = "the fleet key is set"
+    elif not settings.join:
+        detail = "none is needed without --join"
+    elif any(os.access(folder / ADMIN_FILE, os.R_OK) for folder in trackers):
+        detail = "the node makes its own join token, as its tracker runs on this machine"
+    else:
+        remedy = "run 'strew token new --role join' at the tracker; it prints the command to join"
+        yield Finding(CREDENTIAL, "warning", "no join token: this node cannot join", remedy)
         return
-    yield Finding("fleet key", "warning", "not set: trackers will reject this node", remedy)
+    yield Finding(CREDENTIAL, "ok", detail)
 
 
 def _trackers(settings: Settings) -> Iterator[Finding]:
@@ -362,7 +368,7 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
         remedy = "give --join HOST:PORT to check a tracker"
         yield Finding("tracker", "warning", "none given", remedy)
     try:
-        security = HandMade.from_settings(settings)
+        security = hand_made_for(settings)
     except ConfigurationError:
         return  # reported by _certificate
     for address in settings.join:
@@ -372,7 +378,7 @@ def _trackers(settings: Settings) -> Iterator[Finding]:
 def answers(settings: Settings, address: Address) -> bool:
     """Whether the process at a local address is strew."""
     try:
-        security = HandMade.from_settings(settings)
+        security = hand_made_for(settings)
     except ConfigurationError:
         return False  # reported by _certificate
     return _tracker(address, security, ANSWER_WITHIN_S).level != "failed"
@@ -385,7 +391,7 @@ def why_not_ready(settings: Settings, address: Address) -> str:
     with (
         contextlib.suppress(ConfigurationError, OSError, http.client.HTTPException),
         contextlib.closing(
-            _connection(address, HandMade.from_settings(settings), ANSWER_WITHIN_S)
+            _connection(address, hand_made_for(settings), ANSWER_WITHIN_S)
         ) as connection,
     ):
         connection.connect()
@@ -415,7 +421,7 @@ def _connection(
 def _get(connection: http.client.HTTPConnection, path: str) -> http.client.HTTPResponse:
     connection.request("GET", path)
     reply = connection.getresponse()
-    if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
+    if reply.status == http.client.MISDIRECTED_REQUEST:  # a name without --allow-host
         connection.close()
         connection.request("GET", path, headers={"Host": "localhost"})
         reply = connection.getresponse()

@@ -22,7 +22,7 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
 from strew.api.handlers.dialback import probe_datagram
-from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding, answers
+from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, CREDENTIAL, NEW_TOKEN, Finding, answers
 from strew.cli.checks.node import shares_in_its_site
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.access import Access
@@ -30,7 +30,6 @@ from strew.client.connection import connected_to
 from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
 from strew.errors import DeniedError, ProtocolError, StrewError
-from strew.fleet_key import FleetKey
 from strew.net.sockets.hosts import announced_hosts, first_host
 from strew.net.sockets.listening import datagram_socket, stream_sockets
 from strew.net.sockets.paths import is_own_address
@@ -52,12 +51,12 @@ def check_network(settings: Settings) -> Iterator[Finding]:
     for address in settings.join[:PROCESSES_MAX]:
         try:
             at = tuple(dict.fromkeys((address, *settings.join)))
-            key = asyncio.run(Access.of(structs.replace(settings, at=at)).require_key("for that"))
+            asyncio.run(Access.of(structs.replace(settings, at=at)).require_peer("for that"))
         except StrewError as error:
             detail = f"not checked whether others reach this machine: {error.message}"
             yield Finding("reached", "warning", detail, error.hint)
             return
-        findings, report = asyncio.run(_findings(settings, address, key))
+        findings, report = asyncio.run(_findings(settings, address))
         yield from findings
         if report is not None and report.signer:
             reports[address] = report
@@ -76,7 +75,7 @@ def _trust(settings: Settings, trackers: Mapping[Address, ProbeReport]) -> Itera
         yield Finding("trust", "failed", error.message, error.hint or "restore the file")
         return
     if not trusted:
-        return  # every member may sign
+        return  # it trusts the fleet key, or gets its keys when it joins
     trusts_one = any(report.signer in trusted for report in trackers.values())
     remedy = "run 'strew key trust KEY' here, with the key that this tracker prints at its start"
     for address, report in trackers.items():
@@ -103,12 +102,12 @@ def _is_hidden(folder: Path) -> bool:
 
 
 async def _findings(
-    settings: Settings, address: Address, key: FleetKey
+    settings: Settings, address: Address
 ) -> tuple[list[Finding], ProbeReport | None]:
     """The findings and the report of one process. There are none if it cannot be reached, which is
     reported elsewhere."""
     try:
-        async with connected_to(settings, address, key, large=True) as client:
+        async with connected_to(settings, address, large=True) as client:
             async with _listening(settings.listen) as listener:
                 started_s = clocks.unix_s()
                 request = ProbeRequest(port=listener.port, nonce=listener.nonce)
@@ -121,8 +120,7 @@ async def _findings(
                 await _path(address, client),
             ], report
     except DeniedError as error:
-        remedy = error.hint or "use the fleet's key"
-        return [Finding("fleet key", "failed", error.message, remedy)], None
+        return [Finding(CREDENTIAL, "failed", error.message, error.hint or NEW_TOKEN)], None
     except ProtocolError as error:
         return [Finding("tracker", "failed", error.message, error.hint or "check --join")], None
     except (StrewError, OSError) as error:

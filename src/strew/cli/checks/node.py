@@ -5,19 +5,21 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from msgspec import structs
+
 from strew.api.formats.lifetimes import SOON_S, LifetimesReport
 from strew.api.formats.values import STARTING, Fallback, NodeSnapshot, StateReport
-from strew.cli.checks.machine import Finding, Level, answers, why_not_ready
+from strew.cli.checks.machine import NEW_TOKEN, Finding, Level, answers, why_not_ready
+from strew.cli.views.access import KEY_COUNTS
 from strew.cli.views.lifetimes import expiry_text, quota_text, remedy_for
-from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
+from strew.cli.views.openness import PLAIN_PAYLOAD
 from strew.client.connection import connected_to
-from strew.client.machine.key_lookup import fleet_key, key_unless_token
 from strew.client.output.text import counted, one_line
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import LIVES_THERE, OWN_FOLDER
 from strew.errors import ConfigurationError, DeniedError, StrewError
-from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import DELETED
+from strew.security.certificates.own import has_enrolled
 from strew.settings.quantity import MIB, format_duration, format_size
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -63,28 +65,26 @@ async def shares_in_its_site(settings: Settings) -> bool:
     return False
 
 
-def _key_for(settings: Settings, address: Address) -> FleetKey | None:
-    """The fleet key, or None if the token will do, which only the processes of --at know. Raises
-    ConfigurationError."""
-    return (key_unless_token if address in settings.at else fleet_key)(settings, address)
+def _for(settings: Settings, address: Address) -> Settings:
+    """The settings with which to ask a process. This machine's node tells its own certificate more
+    than a token."""
+    is_own = address not in settings.at and settings.data and has_enrolled(settings.data)
+    return structs.replace(settings, token=None) if is_own else settings
 
 
 async def _snapshot(settings: Settings, address: Address) -> NodeSnapshot:
-    key = _key_for(settings, address)
-    async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
+    connecting = connected_to(_for(settings, address), address)
+    async with asyncio.timeout(ASK_WITHIN_S), connecting as client:
         return await client.node()
 
 
 async def _check_access(settings: Settings) -> list[Finding]:
-    """What ends at each process, and what the fleet leaves open; nothing if no process says so."""
+    """What ends at each process, and who can get in; nothing if no process says so."""
     reports: dict[Address, StateReport] = {}
     for address in dict.fromkeys((*settings.at, settings.listen)):
         with suppress(StrewError, TimeoutError):  # `_check_process` has reported that
-            key = _key_for(settings, address)
-            async with (
-                asyncio.timeout(ASK_WITHIN_S),
-                connected_to(settings, address, key) as client,
-            ):
+            connecting = connected_to(_for(settings, address), address)
+            async with asyncio.timeout(ASK_WITHIN_S), connecting as client:
                 reports[address] = await client.state()
     findings = [
         finding
@@ -92,15 +92,10 @@ async def _check_access(settings: Settings) -> list[Finding]:
         if report.lifetimes is not None
         for finding in judge_lifetimes(address, report.lifetimes)
     ]
-    state = next((report.state for report in reports.values()), None)
-    if state == "locked" and any(finding.level == "failed" for finding in findings):
-        detail = "the fleet is locked, and a process cannot keep its certificate"
-        findings.append(Finding("access", "warning", detail, "fix that before it expires"))
-    elif state == "locked":
-        findings.append(Finding("access", "ok", "the fleet is locked"))
-    elif state is not None:
-        detail, remedy = what_is_open(settings)
-        findings.append(Finding("access", "warning", f"not locked: {detail}", remedy))
+    if any(report.key_counts for report in reports.values()):
+        findings.append(Finding("access", "ok", KEY_COUNTS))
+    elif reports:
+        findings.append(Finding("access", "ok", "only certificates and tokens get in"))
     return findings
 
 
@@ -150,13 +145,9 @@ async def _check_transfer(settings: Settings, address: Address) -> list[Finding]
     except ConfigurationError as error:
         if not await in_detached_thread(answers, settings, address):
             return []
-        return [
-            Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
-        ]
+        return [Finding(CHECK, "warning", f"{address} answers, but needs a token", error.hint)]
     except DeniedError as error:
-        return [
-            Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")
-        ]
+        return [Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or NEW_TOKEN)]
     except (StrewError, TimeoutError) as error:
         if not await in_detached_thread(answers, settings, address):
             return []

@@ -7,13 +7,14 @@ from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.access import machine_table, token_facts, token_table
+from strew.cli.views.access import KEY_COUNTS, machine_table, token_facts, token_table
 from strew.client.connection import at_one, connected_by_token
 from strew.client.output.text import counted
 
 app = command_app(
     "access",
-    "List who can get in: enrolled machines, valid tokens and trusted signing keys.\n\n"
+    "List who can get in: enrolled machines, valid tokens with what each can do, and trusted "
+    "signing keys.\n\n"
     "A machine is listed until it is evicted, also if it is away, was forgotten or has never run. "
     "Run it on the tracker's machine, or give an admin token with --token.",
 )
@@ -32,8 +33,8 @@ async def access(
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         report = await client.access()
-    if report.state != "locked":
-        out.line("not locked: every holder of the fleet key can get in; 'strew lock' stops that\n")
+    if report.key_counts:
+        out.line(f"{KEY_COUNTS}\n")
     if report.hand_made:
         out.warn("every holder of a hand-made certificate can get in, and is not listed")
     elif not report.has_authority:
@@ -44,11 +45,15 @@ async def access(
         sections = (
             _section("machine", machine_table(machines)),
             _section("token", token_table(report.tokens)),
-            _section("signing key", table([("KEY", "TRUSTED FOR", "HELD BY"), *keys])),
+            _section(
+                "signing key",
+                table([("KEY", "TRUSTED FOR", "HELD BY"), *keys], cuts=("TRUSTED FOR",)),
+            ),
         )
         out.line("\n\n".join(sections))
     out.result(
         state=report.state,
+        key_counts=report.key_counts,
         machines=msgspec.to_builtins(machines),
         tokens=list(map(token_facts, report.tokens)),
         keys=msgspec.to_builtins(report.keys),

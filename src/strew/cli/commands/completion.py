@@ -3,16 +3,11 @@
 Modules that only some completions need are imported when they are used, because the user waits.
 """
 
-import json
 import os
 import re
 import shlex
-import socket
-import ssl
 import sys
 from collections.abc import Iterable
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
 from itertools import pairwise
 from pathlib import PurePath
 from typing import Annotated, Literal, get_args
@@ -21,10 +16,8 @@ from strew.cli.call import command_app
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.main import COMMANDS, Command
 from strew.cli.terminal.output import Output
-from strew.client.machine.key_lookup import fleet_key
-from strew.content.reference import REFERENCE_PATTERN, Address
+from strew.content.reference import REFERENCE_PATTERN
 from strew.errors import StrewError, UsageError
-from strew.fleet_key import FleetKey
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
@@ -102,8 +95,6 @@ def _shell_of(path: str) -> Shell:
 ASK_WITHIN_S = 1.0
 """Timeout for fetching published names, as the shell hangs in the meantime."""
 
-NAMES_BYTES_MAX = 1 << 20
-
 _REFERENCE = re.compile(REFERENCE_PATTERN)
 _SUBCOMMANDS = ("completion", "config", "key", "mirror", "token")
 _FIRST_IS_REFERENCE = ("activate", "get", "rm", "show", "status", "top")
@@ -152,7 +143,8 @@ def _fitting(before: list[str], last: str) -> Iterable[str]:
 def _below(command: Command) -> Iterable[str]:
     from strew.cli.call import root_app
 
-    return [name for name in root_app([command])[command.name] if not name.startswith("-")]
+    app = root_app([command])[command.name]
+    return [name for name in app if not name.startswith("-") and app[name].show]
 
 
 def _flags(command: Command, words: list[str]) -> Iterable[str]:
@@ -172,25 +164,13 @@ def _names(before: list[str]) -> Iterable[str]:
     flags = {key: given.get(f"--{key}") for key in ("at", "fleet-key", "token")}
     try:
         settings = load(flags, config_path=given.get("--config")).settings
-        if settings.profile == "strict":
-            return ()  # TLS with client certificates takes too long
-        # only the slow client checks the pin of a token
-        names = _negotiated_names(settings) if settings.token else _names_by_key(settings)
+        names = _published(settings)
         return list(filter(_REFERENCE.match, names))  # the shell inserts them without quoting
-    except (StrewError, OSError, HTTPException, ValueError, LookupError, TypeError):
+    except (StrewError, OSError):
         return ()
 
 
-def _names_by_key(settings: Settings) -> list[str]:
-    try:
-        answer = _first_answer(settings.at, fleet_key(settings, *settings.at))
-    except ssl.SSLError:
-        return _negotiated_names(settings)
-    return [name["reference"] for name in json.loads(answer)]
-
-
-def _negotiated_names(settings: Settings) -> list[str]:
-    """The names for a token, or of a locked tracker, with the client that is slow to load."""
+def _published(settings: Settings) -> list[str]:
     import asyncio
 
     from strew.client.connection import connected
@@ -200,26 +180,3 @@ def _negotiated_names(settings: Settings) -> list[str]:
             return [record.reference for record in await client.names()]
 
     return asyncio.run(ask())
-
-
-def _first_answer(addresses: tuple[Address, ...], key: FleetKey) -> bytes:
-    """The list of names from the first of these trackers that answers. Raises OSError if none
-    does."""
-    from strew.security.certificates.keyring import Keyring
-
-    keyring, headers = Keyring(key), {"Authorization": f"Bearer {key.viewer_token()}"}
-    for address in addresses:
-        try:
-            with (
-                socket.create_connection(address, ASK_WITHIN_S) as plain,
-                closing(HTTPConnection(*address)) as http,
-            ):
-                http.sock = keyring.client.wrap_socket(plain, server_hostname=keyring.server_name)
-                http.request("GET", "/api/v1/names", headers=headers)
-                return http.getresponse().read(NAMES_BYTES_MAX)
-        except ssl.SSLError:
-            raise
-        except OSError:
-            if address == addresses[-1]:
-                raise
-    return b""

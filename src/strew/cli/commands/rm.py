@@ -19,18 +19,15 @@ from strew.client.connection import connected
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.status import names_of_image
 from strew.client.fleet.volumes import ask_for_pods, volume_facts, warn_of_pods
-from strew.client.machine.key_lookup import key_unless_token
 from strew.client.naming import own_signatory, withdraw
 from strew.client.release.removal import Removal
 from strew.content.digest import ArtifactId
 from strew.content.image import is_image_address, parse_image
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, StrewError, UsageError
-from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
-from strew.security.trust.keys import member_key
 
 NAMES_SHOWN_MAX = 5
 
@@ -61,7 +58,6 @@ async def rm(
     wanted = list(dict.fromkeys(parse_name(text) for text in names if not is_image_address(text)))
     found = configuration("client", file, client, signing)
     settings = found.settings
-    key = key_unless_token(settings, *settings.at)
     signatory = own_signatory(settings)
     withdrawals: list[Publication] = []
     failures: list[StrewError] = []
@@ -88,7 +84,7 @@ async def rm(
                     out.event("taken-back", reference=record.reference, artifact=record.artifact)
                     out.line(record.reference)
                     affected += warn_of_pods(record, pods, out)
-                    _warn_of_signers(record, withdrawals[-1], key, out)
+                    _warn_of_signers(record, withdrawals[-1], out)
             except StrewError as error:
                 failures.append(error)
                 continue
@@ -134,15 +130,13 @@ async def _other_names(process: NodeClient, withdrawn: Publication) -> tuple[str
     return ()
 
 
-def _warn_of_signers(
-    present: Publication, withdrawal: Publication, key: FleetKey | None, out: Output
-) -> None:
-    """Warn if the new signer differs: machines that trust only the old one ignore the
-    withdrawal. Without the fleet key, any signer of both records may be that of all members."""
+def _warn_of_signers(present: Publication, withdrawal: Publication, out: Output) -> None:
+    """Warn if another key has signed in place of an earlier one: machines that trust only the
+    earlier one ignore the withdrawal. A key that is merely missing may be a fleet key that no
+    longer counts."""
     before, now = ({each.key for each in record.signatures} for record in (present, withdrawal))
-    before -= {member_key(key).public.id} if key is not None else now
-    if before and not before & now:
+    if before - now and now - before:
         out.warn(
-            f"{present.reference} was signed by key {', '.join(sorted(before))}: machines that "
-            "trust only that key keep it until you withdraw it with --sign-with and that key"
+            f"{present.reference} was signed by key {', '.join(sorted(before - now))}: machines "
+            "that trust only that key keep it until you withdraw it with --sign-with and that key"
         )

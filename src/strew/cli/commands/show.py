@@ -37,10 +37,9 @@ from strew.cli.views.signers import (
     shown,
     stored_signatures,
 )
-from strew.client.access import Access
-from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
+from strew.client.connection import Found, connected, display_trust, resolve
 from strew.client.fleet.status import reference_in
-from strew.client.machine.key_lookup import key_unless_token
+from strew.client.machine.data_folders import is_loopback
 from strew.client.output.text import counted
 from strew.client.release.history import read_changes, read_history
 from strew.content.listing import Entry, encoded
@@ -62,6 +61,12 @@ app = command_app("show", "Show the files of an artifact, with sizes and modes, 
 
 _TYPE = {"file": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK, "hard": stat.S_IFREG}
 
+_DOWNLOADERS = {
+    "curl -C -": ("--cacert ", "--cert ", "--key "),
+    "aria2c -x 2": ("--ca-certificate=", "--certificate=", "--private-key="),
+}
+"""Commands that fetch a URL, with their flags for the CA, a certificate and its key."""
+
 
 @app.default
 async def show(
@@ -70,7 +75,7 @@ async def show(
     *,
     url: Annotated[
         bool,
-        flag("--url", "Print URLs of its files for curl and aria2, with a read token."),
+        flag("--url", "Print URLs of its files for curl and aria2. They end with your access."),
     ] = False,
     report: Annotated[
         bool, flag("--report", "Show what slowed down its last transfer to the fleet.")
@@ -104,23 +109,21 @@ async def show(
     if report or recording is not None:
         await _show_report(settings, wanted, recording, out)
         return
-    key = key_unless_token(settings, *trackers_of(settings, wanted))
     async with connected(settings, wanted) as tracker:
         found = await resolve(tracker, wanted)
         manifest = Manifest.parse(await tracker.manifest(found.artifact))
         signatures = await stored_signatures(tracker, found.artifact)
         change = await _change_behind(tracker, found.publication)
-        is_locked = url and (await tracker.state()).state == "locked"
-        token = await _files_token(Access.of(settings, wanted), found, tracker) if url else ""
-        addresses = _addresses(manifest, tracker.address, token, is_locked) if url else []
-    trusting = display_trust(settings, key)
+        token = await tracker.address_token(found.artifact) if url else ""
+        addresses = _addresses(manifest, _base(settings, tracker.address), token) if url else []
+    trusting = display_trust(settings)
     signed = _Signed(
-        name_signers(found.publication, trusting, key),
-        manifest_signers(signatures, manifest.raw, trusting, key),
+        name_signers(found.publication, trusting),
+        manifest_signers(signatures, manifest.raw, trusting),
         change,
     )
     if url:
-        _print_addresses(settings, addresses, is_locked, out)
+        _print_addresses(settings, addresses, out)
     else:
         _print(found, manifest, signed, out)
     out.result(
@@ -217,40 +220,36 @@ def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> No
     out.lines(table([("MODE", "SIZE", "PATH"), *rows], right=("SIZE",)))
 
 
-def _print_addresses(
-    settings: Settings, addresses: list[str], is_locked: bool, out: Output
-) -> None:
-    curl = "curl"
-    if is_locked and settings.tls_cert is None:
-        curl += " --cacert CA.pem --oauth2-bearer READ_TOKEN"
-    elif is_locked:
-        flags = {"cacert": settings.tls_ca, "cert": settings.tls_cert, "key": settings.tls_key}
-        curl += "".join(f" --{name} {shlex.quote(str(path))}" for name, path in flags.items())
-    for address in addresses:
-        out.line(address)
-    if addresses:
-        out.note("these URLs give read access to the files of this artifact only")
-        out.note(f"  {curl} -C - -o FILE {shlex.quote(addresses[0])}")
-        if not is_locked:
-            out.note(f"  aria2c -x 2 -o FILE {shlex.quote(addresses[0])}")
-            out.note("http sends the token and the files in clear: use 'strew get' to encrypt them")
+def _print_addresses(settings: Settings, addresses: list[str], out: Output) -> None:
+    if not addresses:
+        return
+    out.lines(addresses)
+    out.note("these URLs give read access to the files of this artifact only")
+    out.note("they stop working when the token or the machine that asked for them is shut out")
+    needs_ca = addresses[0].startswith("https") and settings.tls_ca is None
+    files = ("CA.pem" if needs_ca else settings.tls_ca, settings.tls_cert, settings.tls_key)
+    for command, flags in _DOWNLOADERS.items():
+        given = (
+            f"{flag}{shlex.quote(str(path))} "
+            for flag, path in zip(flags, files, strict=True)
+            if path
+        )
+        out.note(f"  {command} {''.join(given)}-o FILE {shlex.quote(addresses[0])}")
+    if needs_ca:
+        out.note("CA.pem is a copy of tls/ca.pem in the data folder of any machine of the fleet")
 
 
-async def _files_token(access: Access, found: Found, tracker: NodeClient) -> str:
-    """The token that reads only the files of this artifact. Raises DeniedError."""
-    await access.borrow_key()
-    if access.key is not None:
-        return access.key.read_token(found.artifact)
-    from strew.client.chunks.reader import files_token_at  # slow to import
-
-    return await files_token_at(found, tracker)
+def _base(settings: Settings, address: Address) -> str:
+    """The start of a URL. A process takes plain HTTP from its own machine, which spares a program
+    the CA, unless it has a hand-made certificate."""
+    is_plain = is_loopback(address) and settings.tls_cert is None
+    return f"{'http' if is_plain else 'https'}://{address}"
 
 
-def _addresses(manifest: Manifest, address: Address, token: str, is_locked: bool) -> list[str]:
+def _addresses(manifest: Manifest, base: str, token: str) -> list[str]:
     """URLs of all regular files, with a token that only reads this artifact."""
-    scheme = "https" if is_locked else "http"
     return [
-        f"{scheme}://{address}/files/{manifest.id}/{quote(encoded(entry.path))}?token={token}"
+        f"{base}/files/{manifest.id}/{quote(encoded(entry.path))}?token={token}"
         for entry in manifest.entries
         if entry.kind == "file"
     ]

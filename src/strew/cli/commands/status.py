@@ -244,21 +244,11 @@ def _wrong_zones(nodes: list[NodeReport]) -> list[str]:
 
 
 def _in_clear(fleet: FleetStatus) -> list[str]:
-    """Which machines and clients do not encrypt, and what to do; empty if all do."""
-    is_locked = fleet.protection is not None and fleet.protection.state == "locked"
-    plain = [_host_name(node) for node in fleet.nodes_in_clear]
-    clients = list(fleet.protection.in_clear) if fleet.protection else []
-    lines = [
-        f"in clear: {counted(len(names), kind)} ({one_line(first_few(names, NAMED_MAX))}); {remedy}"
-        for names, kind, remedy in (
-            (plain, "machine", "plain-payload leaves the files between such machines unencrypted"),
-            (clients, "client", "'strew lock --dry-run' says more"),
-        )
-        if names
-    ]
-    if is_locked:
-        lines.insert(0, "the fleet is locked")
-    return ["", *lines] if lines else []
+    """Which machines do not encrypt, and why; empty if all do."""
+    cause = "plain-payload leaves the files between such machines unencrypted"
+    return (
+        ["", f"in clear: {_where(fleet.nodes_in_clear)}; {cause}"] if fleet.nodes_in_clear else []
+    )
 
 
 def _identities(fleet: FleetStatus) -> list[str]:

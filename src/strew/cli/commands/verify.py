@@ -8,6 +8,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
+from msgspec import structs
+
 from strew.api.client.client import NodeClient
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
@@ -45,8 +47,7 @@ from strew.client.connection import (
 from strew.client.deadlines import deadline
 from strew.client.get.download import Job, download
 from strew.client.get.get import method_for
-from strew.client.machine.data_folders import is_loopback
-from strew.client.machine.key_lookup import key_unless_token, listens
+from strew.client.machine.data_folders import is_loopback, listens
 from strew.client.output.listener import run_with_progress
 from strew.client.output.text import clean, counted
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
@@ -207,7 +208,7 @@ async def _subject_at(
         return recorded
     name = _name_of(path)
     settings = found.settings
-    with open_trust(settings, key_unless_token(settings, *settings.at)) as trusting:
+    with open_trust(settings) as trusting:
         async with connected(settings) as tracker:
             named = [record for record in await tracker.names() if record.name == name]
             if trusting is not None:
@@ -259,20 +260,17 @@ async def _believed(found: Configuration, tracker: NodeClient, reference: Refere
     """Resolve a reference; its name must have a trusted signature."""
     settings, meant = found.settings, await resolve(tracker, reference)
     if meant.publication is not None:
-        key = key_unless_token(settings, *trackers_of(settings, reference))
-        await require_trusted(meant.publication, settings, key)
+        at = trackers_of(settings, reference)
+        await require_trusted(meant.publication, structs.replace(settings, at=at))
     return meant
 
 
 def _signers(found: Configuration, subject: _Subject) -> tuple[ShownSignature, ...]:
-    """Signers of the manifest; none without a fleet key or a token."""
-    settings = found.settings
-    try:
-        key = key_unless_token(settings, *trackers_of(settings, subject.reference))
-    except ConfigurationError:
+    """Signers of the manifest."""
+    if not subject.signatures:
         return ()
-    raw = subject.manifest.raw
-    return manifest_signers(subject.signatures, raw, display_trust(settings, key), key)
+    settings = structs.replace(found.settings, at=trackers_of(found.settings, subject.reference))
+    return manifest_signers(subject.signatures, subject.manifest.raw, display_trust(settings))
 
 
 def _name_of(path: Path) -> str:
@@ -304,7 +302,7 @@ async def _repair(
     if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
         _require_process(trackers)
     access = Access.of(settings, subject.reference)
-    await access.borrow_key()
+    await access.certify()
     shown = Found(subject.manifest.id, str(subject.path), None)
     async with method_for(access, shown, subject.manifest, intact_copy_within_s=math.inf) as method:
         job = Job(

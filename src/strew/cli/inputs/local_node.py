@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from strew.agent.trust.profile import hand_made_for
+from strew.agent.trust.protection import hand_made_for
 from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.formats.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration

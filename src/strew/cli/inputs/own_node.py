@@ -15,9 +15,9 @@ from strew.cli.inputs.packaged import (
     for_clients,
     with_unit,
 )
+from strew.client.keyring import authorities_in, is_of_another_fleet
 from strew.client.machine import systemd
-from strew.client.machine.data_folders import listening_processes
-from strew.client.machine.key_lookup import listens
+from strew.client.machine.data_folders import listening_processes, listens
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import KEYS
 
@@ -28,26 +28,35 @@ def configuration_beside_node(
     role: Role, *groups: FlagGroup, reference: str | None = None, transfers: bool = False
 ) -> Configuration:
     """Like strew.cli.inputs.flags.configuration, but without a service it takes the settings of a
-    running node. A client talks to that node's trackers, unless its `reference` is a link, or a
-    process listens at the default address. One that names a tracker takes only the fleet key."""
+    running node. A client talks to that node's trackers, unless it names a tracker, its `reference`
+    is a link, or a process listens at the default address."""
     own, is_client = own_configuration(role, *groups), role == "client"
     found = of_known_format(with_unit(own, role, transfers=transfers))
     if found is not own or own.is_file_named or "://" in (reference or "").removeprefix("oci://"):
         return found
+    if is_client and _is_given(own, "at"):
+        return own
     nodes = _running_nodes(own, is_client=is_client)
-    if len({node.settings.fleet_key for node in nodes}) != 1:
-        return own  # none, or nodes of several fleets
+    if not nodes or not all(_is_same_fleet(nodes[0], node) for node in nodes[1:]):
+        return own
     node = nodes[0]
     if not is_client:
         return completed(own, node, KEYS, _NAME)
-    if not _is_given(own, "at") and any(map(listens, own.settings.at)):
+    if any(map(listens, own.settings.at)):
         return own
-    keys = {"fleet-key"}
-    if not _is_given(own, "at"):
-        keys |= CLIENT_KEYS
-        if not (transfers or own.settings.tls_cert or own.settings.tls_key):
-            keys |= CERTIFICATE_KEYS
+    has_certificate = transfers or own.settings.tls_cert or own.settings.tls_key
+    keys = CLIENT_KEYS if has_certificate else CLIENT_KEYS | CERTIFICATE_KEYS
     return completed(own, replace(node, settings=for_clients(node, "node")), keys, _NAME)
+
+
+def _is_same_fleet(one: Configuration, other: Configuration) -> bool:
+    """Whether two nodes have the same authority."""
+    first, second = (
+        node.settings.tls_ca
+        or [each.public_key() for each in authorities_in(node.settings.data_folder)[:1]]
+        for node in (one, other)
+    )
+    return first == second
 
 
 def _running_nodes(own: Configuration, *, is_client: bool) -> list[Configuration]:
@@ -67,12 +76,12 @@ def _running_nodes(own: Configuration, *, is_client: bool) -> list[Configuration
 
 
 def _fits(own: Configuration, node: Configuration, is_client: bool) -> bool:
-    """Whether a command names no other fleet key, tracker or port than that of a node."""
+    """Whether a command names no other fleet, tracker or port than that of a node."""
     mine, its = own.settings, node.settings
-    if mine.fleet_key not in (None, its.fleet_key):
+    if (mine.fleet_key or mine.token) and is_of_another_fleet(mine, its.data_folder):
         return False
     if is_client:
-        return not _is_given(own, "at") or set(mine.at) <= set(its.join)
+        return True
     if _is_given(own, "listen") and mine.listen.port != its.listen.port:
         return False
     return not mine.join or not set(mine.join).isdisjoint(its.join)

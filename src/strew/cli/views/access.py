@@ -9,6 +9,8 @@ from strew.cli.terminal.tables import table
 from strew.client.output.text import counted
 from strew.settings.quantity import format_duration
 
+KEY_COUNTS = "every holder of the fleet key can join and publish; 'strew lock' stops that"
+
 
 def token_table(tokens: Sequence[TokenReport]) -> list[str]:
     """The lines of a table of tokens, with what each can do."""

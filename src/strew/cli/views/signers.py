@@ -9,44 +9,37 @@ from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.errors import IntegrityError, NotFoundError
-from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication, Signature
 from strew.security.trust.anchors import KeyId
-from strew.security.trust.keys import member_key
 
 
 class ShownSignature(msgspec.Struct, frozen=True):
     """A signature as commands show it. It is `trusted` if it is valid and its key is trusted here;
     otherwise only the key's id is known, which could be forged. `member` says that it was made with
-    the key that all members of the fleet share."""
+    the fleet key."""
 
     key: KeyId
     trusted: bool
     member: bool
 
     def __str__(self) -> str:
-        if self.member:
-            trust = "a member of the fleet" if self.trusted else "member"
-        else:
-            trust = "trusted" if self.trusted else "not trusted by this command"
-        return f"{self.key} ({trust})"
+        trust = "trusted" if self.trusted else "not trusted by this command"
+        return f"{self.key} (the fleet key, {trust})" if self.member else f"{self.key} ({trust})"
 
 
-def name_signers(
-    publication: Publication | None, trusting: Trusting, fleet: FleetKey | None
-) -> tuple[ShownSignature, ...]:
+def name_signers(publication: Publication | None, trusting: Trusting) -> tuple[ShownSignature, ...]:
     """Signers of a name's record."""
     if publication is None:
         return ()
-    return _signers(publication.signatures, trusting.trust.signers(publication), fleet)
+    return _signers(publication.signatures, trusting.trust.signers(publication), trusting)
 
 
 def manifest_signers(
-    signatures: Iterable[Signature], manifest: bytes, trusting: Trusting, fleet: FleetKey | None
+    signatures: Iterable[Signature], manifest: bytes, trusting: Trusting
 ) -> tuple[ShownSignature, ...]:
     """Signers of a manifest."""
     signatures = tuple(signatures)
-    return _signers(signatures, trusting.trust.manifest_signers(signatures, manifest), fleet)
+    return _signers(signatures, trusting.trust.manifest_signers(signatures, manifest), trusting)
 
 
 async def stored_signatures(client: NodeClient, artifact: ArtifactId) -> tuple[Signature, ...]:
@@ -68,8 +61,8 @@ def facts_of(signers: Iterable[ShownSignature]) -> list[dict[str, Any]]:
 
 
 def _signers(
-    signatures: Iterable[Signature], good: Collection[KeyId], fleet: FleetKey | None
+    signatures: Iterable[Signature], good: Collection[KeyId], trusting: Trusting
 ) -> tuple[ShownSignature, ...]:
-    member = member_key(fleet).public.id if fleet is not None else None
+    member = trusting.trust.member.id if trusting.trust.member is not None else None
     ids = dict.fromkeys(KeyId(signature.key) for signature in signatures)
     return tuple(ShownSignature(key, key in good, key == member) for key in ids)

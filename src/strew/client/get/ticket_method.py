@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import DecodeError, json, structs
 
-from strew.api.formats.places import SOURCE_HEADER, place_proof, signature_of
+from strew.api.formats.places import SOURCE_HEADER, signature_of, signature_text
 from strew.client.access import Access
 from strew.client.connection import Found
 from strew.client.get.method import Show, want
@@ -109,9 +109,8 @@ async def _is_source(target: Path, method: TicketMethod) -> bool:
     if await in_thread(os.path.exists, target):
         async with access.clients() as clients:
             sharer = access.client_at(clients, access.settings.at[0])
-            token = method.fleet.key.read_token(artifact)
             with suppress(NotFoundError, DeniedError):  # it shares an address
-                header = await sharer.place_header(artifact, "", token, SOURCE_HEADER)
+                header = await sharer.place_header(artifact, "", SOURCE_HEADER)
     try:
         source, stamp = json.decode(header, type=tuple[Identity, bytes]) if header else (None, b"")
     except DecodeError:
@@ -160,15 +159,15 @@ async def _shared_folder(method: TicketMethod) -> str | None:
     """Where the sharer reads its folder; None if that is on another machine."""
     access, artifact = method.access, method.manifest.id
     path = next((entry.path for entry in method.manifest.entries if entry.kind == "file"), None)
-    if path is None or access.key is None:
+    if path is None:
         return None
     async with access.clients() as clients:
         sharer = access.client_at(clients, access.settings.at[0])
         # a sharer on another machine answers with these errors
         with suppress(NotFoundError, DeniedError):
-            file, proof = await sharer.place(artifact, path, access.key.read_token(artifact))
+            file, shared = await sharer.place(artifact, path)
             with as_disk_errors("read", file), suppress(*_ELSEWHERE):
                 signature = signature_of(await in_thread(os.lstat, file))
-                if proof == place_proof(access.key, artifact, path, signature):
+                if signature_text(signature) == shared:
                     return await in_thread(os.path.realpath, file.removesuffix(f"/{path}"))
     return None
