@@ -33,7 +33,7 @@ from strew.cli import main
 from strew.cli.call import root_app
 from strew.fleet import FleetKey
 from strew.security.access.routes import ROUTES, Pass
-from strew.settings.keys import KEYS
+from strew.settings.keys import IGNORED, KEYS
 from strew.settings.setting import Setting, variable_for
 from tests.support.processes import Running, call, environment, until
 
@@ -124,11 +124,10 @@ def _commands() -> Iterator[tuple[str, str]]:
 
 
 def _declared() -> Iterator[tuple[str, str]]:
+    yield from (("variables", variable_for(key)) for key in IGNORED)
     for key, setting in KEYS.items():
         yield "variables", variable_for(key)
-        # The default profile has two names, so its value is listed.
-        default = setting.read(setting.default) if key == "profile" else setting.default
-        yield f"setting {key}", f"default={default}"
+        yield f"setting {key}", f"default={setting.default}"
         for limit in (setting.lowest, setting.highest):
             if limit is not None and _is_taken(setting, text := f"{limit:.12g}"):
                 yield f"setting {key}", f"takes={text}"
@@ -257,7 +256,6 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
         at = "127.0.0.1:{port}".format(**serve.event("listening"))
         admin = str(folder / ".local/share/strew/serve/admin.token")
         env |= {"STREW_AT": at, "STREW_JOIN": at, "STREW_LISTEN": "127.0.0.1:0"}
-        key = FleetKey.parse((folder / ".local/share/strew/serve/fleet.key").read_text())
         words = ("--follow", "app:*", "--into", "into")
         running["node"] = Running("node", *words, env=env, cwd=folder)
         words = (
@@ -297,9 +295,10 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
         with mock.patch.dict(os.environ, env, clear=True):
             opened = list(_opened(at))
         yield from opened
+        reader = result_of("token new --role read")["token"]
         for name in ("serve", "node"):
             port = running[name].event("listening")["port"]
-            yield from _metrics(name, f"http://127.0.0.1:{port}/metrics", key.viewer_token())
+            yield from _metrics(name, f"http://127.0.0.1:{port}/metrics", reader)
         for process in reversed(running.values()):
             process.stop()
         result_of("state copy .local/share/strew/serve copied")
@@ -350,7 +349,6 @@ key issue node --ca authority --host localhost
 token new --role publish --scope app:*
 token ls
 access
-token read
 lock --dry-run
 config
 config path
@@ -378,6 +376,17 @@ rm rel:2"""
 REMOVED = {
     "strew encrypt": None,
     "strew encrypt --json": None,
+    "strew token read": None,
+    "strew token read --json": None,
+    "strew evict": {"--new-key"},
+    **{f"setting {key}": None for key in IGNORED},
+    **{
+        f"strew.fleet.FleetKey.{name}": None
+        for name in (
+            *("node_token", "publish_token", "read_token", "viewer_token"),
+            *("proves", "reads", "request_secret", "role_of"),
+        )
+    },
     "strew share": {"--keep-owners"},
     "strew status --json": {"result.nodes[].manifest_format"},
 }

@@ -16,6 +16,7 @@ from strew.settings.config import (
     config_folder,
     default_data_folder,
     load,
+    unknown_variables,
 )
 
 KEY = "00ff" * 16
@@ -36,6 +37,15 @@ def write(home: dict[str, str], text: str | bytes) -> Path:
 
 def origin_of(found: Configuration, field: str) -> Origin:
     return found.origins[field]
+
+
+def test_an_ignored_setting_is_named_only_to_the_process_that_it_is_for(
+    home: dict[str, str],
+) -> None:
+    path = write(home, '[serve]\npublish-token = true\nprofile = ["any", "value"]\n')
+    assert load(environ=home, role="node").warning == ""
+    assert f"{path}: [serve] publish-token (" in load(environ=home, role="serve").warning
+    assert not unknown_variables({"STREW_SIGNED_REQUESTS": "no"}), "that would warn twice"
 
 
 def test_defaults_stand_where_nothing_is_given(home: dict[str, str]) -> None:

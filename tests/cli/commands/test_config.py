@@ -73,10 +73,25 @@ def test_what_explain_shows_can_be_written_to_the_file(
     assert main(["config", "--config", str(file)]) == 0
 
 
-@pytest.mark.parametrize("flags", [(), ("--profile", "lab"), ("--profile", "shared-key")])
-def test_people_read_shared_key_and_scripts_the_value_of_that_profile(
-    capsys: pytest.CaptureFixture[str], flags: tuple[str, ...]
+@pytest.mark.guard("released usage")
+def test_settings_without_an_effect_give_one_warning(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, home: Path
 ) -> None:
-    assert result(capsys, "config", "show", *flags)["settings"]["profile"]["value"] == "lab"
-    assert main(["config", "show", *flags]) == 0
-    assert ["profile", "shared-key"] in map(str.split, capsys.readouterr().out.splitlines())
+    file = home / "old.toml"
+    file.write_text('profile = "strict"\nzone = "a"\n[node]\nsigned_requests = true\n')
+    monkeypatch.setenv("STREW_PUBLISH_TOKEN", "yes")
+    flags = ("--config", str(file), "--profile", "lab", "--signed-requests", "--publish-token")
+    assert main(["config", "show", *flags, "--json"]) == 0
+    warning, shown = map(json.loads, capsys.readouterr().out.splitlines())
+    for place in ("--profile", "STREW_PUBLISH_TOKEN", f"{file}: [node] signed_requests"):
+        assert f" {place} (" in warning["message"]
+    assert "'strew lock'" in warning["message"]
+    assert shown["settings"]["zone"]["value"] == "a" and "profile" not in shown["settings"]
+
+
+def test_a_command_that_reads_its_settings_twice_warns_once(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, home: Path
+) -> None:
+    monkeypatch.setenv("STREW_PROFILE", "strict")
+    assert main(["gc", "--dry-run"]) == 0
+    assert capsys.readouterr().err.count("no effect: STREW_PROFILE") == 1

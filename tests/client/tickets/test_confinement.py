@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,7 @@ from strew.security.access.routes import ROUTES
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until
+from tests.support.keyrings import keyring_of
 
 pytestmark = pytest.mark.slow
 
@@ -81,22 +83,27 @@ async def machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
 
 @pytest.mark.guard("A ticket is the right to read one artifact")
 async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machines) -> None:
+    """The holder shows the certificate of a machine, an issuer and a publisher."""
     key, session = machines.ticket.key, machines.holder.clients.session
-    assert session is not None and machines.holder.hand_made is not None
-    tls = machines.holder.hand_made.keyring.client
+    assert session is not None
+    node = machines.holder.identity.node
+    keyrings = (
+        keyring_of(node, of=key),
+        keyring_of(node, is_issuer=True, of=key),
+        keyring_of(of=key),
+    )
+    headers = {"Content-Type": "application/json", HEADER: OWN.text}
     for victim in machines.victims:
         answered = set()
-        for artifact in (machines.manifest.id, machines.private.id):
-            tokens = (key.node_token(), key.publish_token(), key.read_token(artifact))
-            for row, token in ((row, token) for row in ROUTES for token in tokens):
-                path = re.sub(r"\{[^}]*\}", "w", row.path.replace("{id}", artifact))
-                headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-                url = f"https://{Address(*victim.address)}{path}"
-                async with session.request(
-                    row.method, url, headers=headers | {HEADER: OWN.text}, ssl=tls
-                ) as answer:
-                    if answer.status not in (401, 403, 404, 405):
-                        answered.add((row.op, "{id}" not in row.path or artifact))
+        artifacts = (machines.manifest.id, machines.private.id)
+        for artifact, row, keyring in product(artifacts, ROUTES, keyrings):
+            path = re.sub(r"\{[^}]*\}", "w", row.path.replace("{id}", artifact))
+            url = f"https://{Address(*victim.address)}{path}"
+            async with session.request(
+                row.method, url, headers=headers, ssl=keyring.client
+            ) as answer:
+                if answer.status not in (401, 403, 404, 405):
+                    answered.add((row.op, "{id}" not in row.path or artifact))
         own = {(op, machines.manifest.id) for op in ("manifest", "files")}
         if victim is machines.victims[0]:  # only the sharer is asked who has the artifact
             own.add(("swarm", machines.manifest.id))

@@ -47,18 +47,14 @@ OF_ANOTHER_FLEET = {
 @pytest.mark.parametrize("encrypts", [False, True])
 def test_a_node_keeps_the_settings_of_its_machine_and_none_of_another_fleet(tmp_path, encrypts):
     certificate = dict.fromkeys(("tls_ca", "tls_cert", "tls_key"), Path("elsewhere"))
-    own = replace(load().settings, **OF_ANOTHER_FLEET, **certificate, zone="eu", profile="strict")
-    own = replace(own, publish_token=False, signed_requests=False)
+    own = replace(
+        load().settings, **OF_ANOTHER_FLEET, **certificate, zone="eu", plain_payload=encrypts
+    )
     settings = fleet_settings(own, KEY, tmp_path, Address(LOCAL, 1), encrypts=encrypts)
     assert not [name for name in OF_ANOTHER_FLEET if getattr(settings, name)]
     assert (settings.zone, settings.data, settings.fleet_key) == ("eu", tmp_path, KEY.text)
-    assert settings.publish_token and settings.signed_requests
-    assert settings.profile == ("strict" if encrypts else "lab")
-    for name in certificate:
-        assert (
-            getattr(settings, name).parent == tmp_path if encrypts else not getattr(settings, name)
-        )
-    assert not encrypts or not settings.tls_key.stat().st_mode & 0o077
+    assert not [name for name in certificate if getattr(settings, name)]
+    assert settings.plain_payload != encrypts, "only the ticket decides"
 
 
 @pytest.mark.parametrize("is_tunnel", [False, True])
