@@ -28,7 +28,7 @@ def write_model(folder: Path) -> Path:
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     """`strew serve`, which has `model:1`."""
-    with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("fleet"), with_key=True) as fleet:
         fleet.push(write_model(fleet.folder / "m"), "model:1")
         yield fleet
 

@@ -99,7 +99,7 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
         writer.close()
         async with (
             joined(ticket, load().settings) as (fleet, manifest),
-            Access(fleet.settings, fleet.key).clients() as clients,
+            Access(fleet.settings, keyring=fleet.keyring).clients() as clients,
         ):
             sharer = clients.at(ticket.addresses[0])
             assert await sharer.held_manifest(manifest.id) == manifest.raw

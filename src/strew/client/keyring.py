@@ -213,7 +213,6 @@ def _warn_of_key(folder: Path) -> None:
     )
 
 
-@lru_cache(maxsize=16)
 def _of_key(key: FleetKey) -> TlsBytes:
     from strew.security.certificates.authority import Authority  # slow to load
 
@@ -377,14 +376,14 @@ def counting_key(settings: Settings) -> FleetKey | None:
 
 
 def _own_pins(settings: Settings) -> set[bytes]:
-    from strew.security.certificates.authority import pin_of_authority
+    from strew.security.certificates.authority import Authority, pin_of_authority
 
     if settings.token:
         return {pin_of(settings.token)} - {b""}
     for source in _sources(settings, settings.at)[:1]:
         if isinstance(source, Path):
             return _pins(source)
-        return set(map(pin_of_authority, _parsed(_of_key(source).ca)))
+        return {pin_of_authority(Authority.of_key(source).certificate)}
     return set()
 
 

@@ -168,7 +168,7 @@ class RawFile(io.RawIOBase):
 
 class File(io.BufferedReader):
     """A file of an artifact, for reading. It can be used after a fork, and pickled; the pickle has
-    the settings with their keys."""
+    the settings, with a token or fleet key if one was given."""
 
     def __init__(self, raw: RawFile) -> None:
         super().__init__(raw, max(1, min(BUFFER_BYTES, raw.size)))

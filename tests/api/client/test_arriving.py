@@ -7,7 +7,7 @@ import pytest
 from strew.api.client.arriving import Arriving
 from strew.errors import UnavailableError
 from tests.api.arriving import APP, on_its_way
-from tests.tracker.served import KEY
+from tests.support.keyrings import keyring_of
 
 HALF = len(APP.raw) // 2
 
@@ -64,10 +64,10 @@ async def test_who_asks_only_for_its_headers_gets_no_body(monkeypatch: pytest.Mo
         first.begin(len(APP.raw))
         first.add(APP.raw)
         first.verified()
-        reader, writer = await asyncio.open_connection(on.address.host, on.address.port)
+        reader, writer = await asyncio.open_connection(*on.address, ssl=keyring_of().client)
         writer.write(
             f"HEAD /api/v1/artifacts/{APP.id}/manifest?held=1 HTTP/1.1\r\nHost: {on.address}\r\n"
-            f"Authorization: Bearer {KEY.node_token()}\r\nConnection: close\r\n\r\n".encode()
+            f"Connection: close\r\n\r\n".encode()
         )
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
         writer.close()

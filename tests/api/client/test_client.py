@@ -9,6 +9,7 @@ from aiohttp import web
 
 from strew.api.client import client as client_module
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.digest import artifact_id_of
 from strew.content.reference import Name
 from strew.errors import (
@@ -18,22 +19,18 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
-from strew.security.access.signing import REPLAY_NONCE
 from tests.discovery.announce.makers import announce, artifact_id
-from tests.tracker.served import KEY, listening
+from tests.support.keyrings import keyring_of
+from tests.tracker.served import listening
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 async def answered(answer: Answer, ask: Callable[[NodeClient], Awaitable[object]]) -> object:
-    async def tell_nonce(_request: web.Request, response: web.StreamResponse) -> None:
-        response.headers[REPLAY_NONCE] = "0" * 32
-
     app = web.Application()
-    app.on_response_prepare.append(tell_nonce)
     app.router.add_route("*", "/{any:.*}", answer)
     async with listening(app) as address, aiohttp.ClientSession() as session:
-        return await ask(NodeClient(session, address, KEY))
+        return await ask(NodeClient(session, address, tls=Negotiator(keyring_of())))
 
 
 def always(**fields: object) -> Answer:
@@ -165,11 +162,11 @@ async def test_what_is_no_http_or_breaks_off(sent: bytes) -> None:
         writer.write(sent)
         writer.close()
 
-    server = await asyncio.start_server(talk, "127.0.0.1", 0)
+    server = await asyncio.start_server(talk, "127.0.0.1", 0, ssl=keyring_of("a" * 32).server)
     async with server, aiohttp.ClientSession() as session:
         address = client_module.Address("127.0.0.1", server.sockets[0].getsockname()[1])
         with pytest.raises((UnavailableError, ProtocolError)):
-            await NodeClient(session, address, KEY).announce(announce(1))
+            await NodeClient(session, address, tls=Negotiator(keyring_of())).announce(announce(1))
 
 
 async def test_an_endless_event_is_refused() -> None:
@@ -208,6 +205,6 @@ async def test_requests_name_the_host_that_they_are_for() -> None:
     app = web.Application()
     app.router.add_route("*", "/{any:.*}", answer)
     async with listening(app) as address, aiohttp.ClientSession() as session:
-        client = NodeClient(session, address, KEY)
+        client = NodeClient(session, address, tls=Negotiator(keyring_of()))
         assert await client.names() == await client.names() == []
     assert hosts == [str(address), "localhost", "localhost"]

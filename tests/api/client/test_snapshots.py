@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 from strew.api.client.client import Clients
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import MachineFacts
 from tests.agent.gossiping_fleet import KEY, WITHIN_S, member, publish, write
+from tests.support.keyrings import keyring_of
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +24,7 @@ async def test_a_node_knows_the_active_versions_and_machines_of_the_others(tmp_p
         path = write(tmp_path / "app", b"version 1.3")
         for reference in ("app:1.3", "app:current"):
             publish(origin, path, reference)
-        clients = Clients(KEY, None)
+        clients = Clients(Negotiator(keyring_of(of=KEY)))
         clients.open()
         client = clients.at(Address(*origin.address))
         async with asyncio.timeout(WITHIN_S):

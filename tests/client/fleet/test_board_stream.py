@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.api.formats.values import SwarmNode, SwarmReport, SwarmSummary
 from strew.api.server.server import tell_protocol
 from strew.client.fleet.board_stream import board_of, fetch_board, follow_board
@@ -20,6 +21,7 @@ from strew.protocol.messages import PeerId
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.view import BoardChange
 from tests.cli.boardviews import ARTIFACT, progress, row, view
+from tests.support.keyrings import keyring_of
 
 WITHIN_S = 90.0
 
@@ -70,11 +72,12 @@ class Tracker:
         app.router.add_get("/api/v1/events", self.events)
         runner = web.AppRunner(app, shutdown_timeout=0.0)
         await runner.setup()
-        site = web.TCPSite(runner, "127.0.0.1", 0)
+        site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=keyring_of("a" * 32).server)
         await site.start()
         try:
             async with aiohttp.ClientSession() as session:
-                yield NodeClient(session, Address("127.0.0.1", runner.addresses[0][1]), None)
+                address = Address("127.0.0.1", runner.addresses[0][1])
+                yield NodeClient(session, address, tls=Negotiator(keyring_of()))
         finally:
             self._over.set()
             await runner.cleanup()

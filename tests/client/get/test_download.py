@@ -15,11 +15,11 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
-from strew.fleet_key import FleetKey
 from strew.net.ports.datagram import DatagramPort
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from tests.support.keyrings import keyring_of
 from tests.support.machines import Fleet
 from tests.support.trees import make_file
 
@@ -40,7 +40,7 @@ def manifest_of(path: Path) -> Manifest:
 
 def from_nobody(path: Path) -> SwarmMethod:
     settings, manifest = settings_in(path.with_name("data")), manifest_of(path)
-    access = Access(settings, FleetKey(bytes(32)), sources=(Address("127.0.0.1", 1),))
+    access = Access(settings, keyring=keyring_of(), sources=(Address("127.0.0.1", 1),))
     return SwarmMethod(access=access, found=Found(manifest.id, "app:1", None), manifest=manifest)
 
 

@@ -98,6 +98,4 @@ async def test_a_source_that_cannot_be_reached_is_called_a_node(single: Manifest
         address = Address(*closed.getsockname())
         found = load({"at": str(address)}, environ={"STREW_FLEET_KEY": key})
         with pytest.raises(UnavailableError, match=f"^node {address} cannot be reached"):
-            await find_manifest(
-                Access(found.settings, FleetKey.parse(key), (address,)), Found(single.id, "", None)
-            )
+            await find_manifest(Access(found.settings, (address,)), Found(single.id, "", None))
