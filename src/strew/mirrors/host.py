@@ -215,12 +215,11 @@ class Host:
         self.image_pulls = process.metrics.image_pulls
 
     def is_strict(self) -> bool:
-        """Whether the fleet is locked, which it may become at any time."""
-        return self._process.protection.is_locked
+        """Whether only the source says what a tag or a revision stands for."""
+        return True
 
     def on_fleet_state(self, changed: Callable[[], None]) -> None:
-        """Have a function called after the fleet was encrypted or locked."""
-        self._process.protection.on_change.append(changed)
+        """Have a function called after `is_strict` has changed, which it never does."""
 
     # --- artifacts -------------------------------------------------------------------------------
 

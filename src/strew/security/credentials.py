@@ -89,7 +89,8 @@ class Credentials:
                 return token
             kind = token.kind
         if (certified.publishes or certified.is_issuer) and self._is_of_present_authority(tls):
-            roles |= {Role.PUBLISH}
+            # whoever has the fleet key could give itself the certificate of a machine
+            roles = (roles if certified.token else _MACHINE) | {Role.PUBLISH}
         return Grant(roles, kind, certified.digits, ",".join(certified.reads), downloads=True)
 
     @property
