@@ -13,17 +13,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strew.agent.trust.profile import asks_for_signatures, asks_for_token
 from strew.agent.trust.trusting import Trusting
 from strew.api.server.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
-from strew.security.fleet_state import TOKENS_FILE, keep_state, state_in
-from strew.security.vault import ADMIN_FILE, Vault
+from strew.security.certificates.keyring import Keyring
+from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder, remedy_for
@@ -57,15 +55,9 @@ async def open_guard(
     vault, audit = await in_thread(_access_files, folder, database)
     vault.use_authority(pins)
     try:
-        await in_thread(_keep_tokens, settings, vault)
+        await in_thread(_keep_tokens, folder, vault)
         rule = host_rule(NODE_HOST, TRACKER_HOST, *settings.allow_host)
-        yield Guard(
-            rule,
-            vault,
-            audit,
-            strict=asks_for_token(settings),
-            signed_only=asks_for_signatures(settings),
-        )
+        yield Guard(rule, vault, audit)
     finally:
         audit.close()
 
@@ -90,14 +82,10 @@ def _tell_of_lost_tokens(folder: Path) -> None:
         )
 
 
-def _keep_tokens(settings: Settings, vault: Vault) -> None:
+def _keep_tokens(folder: Path, vault: Vault) -> None:
     """Bring the files of the tokens up to date. The process starts even if that fails."""
-    folder = settings.data_folder
     vault.owner = peer_id_in(folder)
-    vault.is_locked |= settings.tls_cert is None and state_in(folder) == "locked"
     try:
-        if vault.is_locked:  # perhaps only the database knows that
-            keep_state(folder, "locked")
         vault.keep()
     except (DatabaseAwayError, DiskError) as error:
         _log.warning("starting before the tokens are saved", reason=str(error))
@@ -106,7 +94,7 @@ def _keep_tokens(settings: Settings, vault: Vault) -> None:
 @asynccontextmanager
 async def open_tracker(
     folder: Path,
-    key: FleetKey,
+    keyring: Keyring,
     guard: Guard | None = None,
     trusting: Trusting | None = None,
     *,
@@ -137,7 +125,7 @@ async def open_tracker(
     try:
         tracker = Tracker(
             state,
-            key,
+            keyring,
             clock,
             rng,
             guard=guard,

@@ -1,5 +1,5 @@
 """What `strew node` and `strew serve` add to an origin: an identity, names and tokens that outlast
-a restart, the lock of the fleet, and reloads of the settings."""
+a restart, and reloads of the settings."""
 
 from __future__ import annotations
 
@@ -26,28 +26,26 @@ from strew.agent.parts import Core, Network
 from strew.agent.process import Membership, OnTransfer
 from strew.agent.trust.admitted import Admitted
 from strew.agent.trust.enrolment import Enrolled
-from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
+from strew.agent.trust.eviction import CertificateEviction
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.keeper import CertificateSource
 from strew.agent.trust.key_rotation import KeyRotation
 from strew.agent.trust.locking import Locking
-from strew.agent.trust.profile import hand_made_for
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.token_keeping import TokenKeeper
-from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import NodeClient
 from strew.api.handlers.joining import JoinHandlers
 from strew.api.handlers.state import StateHandlers
 from strew.api.handlers.tokens import TokenHandlers
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
+from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.gossip import Evicted
-from strew.errors import StrewError, UnavailableError
-from strew.fleet_key import FleetKey
+from strew.errors import StrewError
 from strew.logs import Logger
-from strew.node import FollowsChanged
+from strew.node import FollowsChanged, PublishedHere
 from strew.protocol.messages import PeerId, Retiring
-from strew.security.certificates.holding import HeldCertificate
+from strew.protocol.records import Issuing
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -70,18 +68,12 @@ _log = Logger(__name__)
 def member_core(
     settings: Settings,
     store: DiskStore,
-    key: FleetKey,
-    trusting: Trusting,
-    holding: HeldCertificate | None = None,
+    protection: Protection,
     names: Callable[[Driver], KnownNames] = KnownNames,
 ) -> Core:
-    """Build the core of a process from its data folder. Raises ConfigurationError or DiskError."""
-    folder, is_strict = settings.data_folder, settings.profile == "strict"
-    peer = peer_id_in(folder)
-    protection = Protection(
-        key, trusting, hand_made_for(settings), folder, is_strict=is_strict, holding=holding
-    )
-    return Core(settings, store, key, protection, peer, folder, names)
+    """Build the core of a process from its data folder. Raises DiskError."""
+    folder = settings.data_folder
+    return Core(settings, store, protection, peer_id_in(folder), folder, names)
 
 
 def member_certificate(core: Core, trackers: Trackers) -> CertificateSource:
@@ -89,17 +81,8 @@ def member_certificate(core: Core, trackers: Trackers) -> CertificateSource:
     protection = core.protection
     if protection.hand_made is not None:
         return protection.hand_made.renewed_by(trackers.certificate)
-    assert protection.holding is not None
-    return Enrolled(
-        core.settings,
-        core.key,
-        core.peer,
-        protection.holding,
-        trackers,
-        core.clients,
-        partial(issuers_in, core.names, core.peer),
-        lambda: protection.is_locked,
-    )
+    recorded = partial(issuers_in, core.names, core.peer)
+    return Enrolled(core.settings, core.peer, protection, trackers, recorded)
 
 
 class MemberProcess(OriginProcess, ABC):
@@ -133,7 +116,6 @@ class MemberProcess(OriginProcess, ABC):
             network.gossiping.port.cipher,
             lambda: self.trackers.fleet_size,
         )
-        self.fleet.followers.on_vacated = self.gate.callers.forget_node
         self.gate.on_refused = self.fleet.followers.on_refused
         self._mismatches = MismatchSearch(
             driver, self.clients, self.fleet.followers, self.gate.note_refused
@@ -144,14 +126,11 @@ class MemberProcess(OriginProcess, ABC):
             protection,
             driver,
             names,
-            self.trusting,
             self.saved_names,
             self.fleet,
             self.clients,
-            self.gate.callers,
-            self._vault,
             custody,
-            self._establish_authority,
+            self.keeper.look,
         )
         self._evict_certificate = CertificateEviction(
             core.peer,
@@ -164,7 +143,6 @@ class MemberProcess(OriginProcess, ABC):
             self.saved_names,
         )
         self.metrics.watch(lifetimes, lifetimes.refresh)
-        protection.on_change.append(self._key_rotation.review)
         protection.on_evicted = self._on_evicted
         self.trackers.on_stream = self._on_tracker_stream
         self.port.on_failed_handshake = self._on_failed_handshake
@@ -179,46 +157,22 @@ class MemberProcess(OriginProcess, ABC):
     # --- what each role decides ------------------------------------------------------------------
 
     @abstractmethod
-    async def _establish_authority(self) -> None:
-        """Make an authority if the fleet has none and this process may. Raises StrewError."""
-
-    @abstractmethod
-    def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:
-        """Whether a node that calls from `source` is known at another address."""
-
-    @abstractmethod
-    def _key_replacement(self) -> FleetKeyReplacement:
-        """Build what evicts machines from a fleet that is not locked."""
-
-    @abstractmethod
     def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
         """The trackers to ask for a new shared key. `recorded` are those that were not joined."""
 
     # --- access ----------------------------------------------------------------------------------
 
     def _handlers(self) -> dict[str, Handler]:
-        """Add the handlers for the lock, tokens, evictions and machines that join. Without an
-        authority, tokens pin the certificate that follows from the fleet key."""
-        gate, vault, protection = self.gate, self._vault, self.protection
-        if not vault.pin and protection.keyring is not None and protection.keyring.takes_derived:
-            vault.pin = protection.keyring.derived_pin
+        """Add the handlers for the authority, tokens, evictions and machines that join."""
+        gate, vault = self.gate, self._vault
         joining = JoinHandlers(
             gate,
-            self.key,
             vault,
             lambda: tuple(map(str, self.trusting.shared_anchors())),
             lambda: self.issuer,
-            is_locked=lambda: protection.is_locked,
-            is_elsewhere=self._is_elsewhere,
         )
-        by_key, by_certificate = self._key_replacement(), self._evict_certificate
-        tokens = TokenHandlers(
-            gate,
-            vault,
-            lambda request: (by_certificate if protection.is_locked else by_key)(request),
-            self._prepare_token,
-            Admitted(lambda: self.issuer, vault, protection, self.trusting, self.fleet),
-        )
+        admitted = Admitted(lambda: self.issuer, vault, self.protection, self.trusting, self.fleet)
+        tokens = TokenHandlers(gate, vault, self._evict_certificate, access=admitted)
         return {
             **super()._handlers(),
             **StateHandlers(self._locking, gate, self.lifetimes.fresh_report).handlers(),
@@ -226,16 +180,17 @@ class MemberProcess(OriginProcess, ABC):
             **joining.handlers(),
         }
 
-    async def _prepare_token(self) -> None:
-        """Make the authority that a new token should pin. A token works without one too, until the
-        fleet is locked."""
-        try:
-            await self._establish_authority()
-        except UnavailableError as error:
-            _log.warning("a new token pins no authority", reason=error.message, hint=error.hint)
+    async def tell_of_issuer(self, record: Issuing) -> None:
+        """Sign and spread the record that this process issues, unless the fleet has it or the
+        signing key of this process is revoked."""
+        draft = withdrawal_of(record, self.names.last_version(), clocks.unix_s())
+        known = self.names.by_gossip().get(draft.reference)
+        if self.trusting.problem() is None and (known is None or known.name != draft.name):
+            self.tell(PublishedHere(self.trusting.signatory.sign_withdrawal(draft)))
+            await in_thread(self.saved_names.save)
 
     def _on_evicted(self, peer: PeerId, until_s: float) -> None:
-        """Drop a machine that a locked fleet has shut out, and replace the key that it knows."""
+        """Drop an evicted machine, and replace the key that it knows."""
         self.tell(Evicted(peer, int(until_s * 1000)))
         self._drop(peer)
         self._key_rotation.review()
@@ -276,14 +231,13 @@ class MemberProcess(OriginProcess, ABC):
 
     async def _start_tasks(self) -> None:
         await self.saved_names.load(self.names)
-        await self._locking.tell_of_lock()
         if self.hand_made is None:  # with hand-made certificates, datagrams keep the fleet key
             self._keep_shared_key()
         keep = self.driver.keep
         keep("names", self.saved_names.keep)
         await self._restore_holds()
-        keep("tokens", TokenKeeper(self.settings, self._vault, self.gate, self.protection).run)
-        keep("trust", partial(self.trusting.watch, self._name_events.trust_changed))
+        keep("tokens", TokenKeeper(self.settings.data_folder, self._vault, self.gate).run)
+        keep("trust", self.trusting.watch)
         await super()._start_tasks()
 
     async def _restore_holds(self) -> None:

@@ -142,7 +142,7 @@ class OriginProcess(Process):
         self._service = self._fleet_service(guard)
         self.fleet, self.gate = self._service.fleet, self._service.gate
         self.progress = self._service.progress
-        self.protection.on_change.append(self._name_events.trust_changed)
+        self.trusting.on_change = self._name_events.trust_changed
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         """Build what answers for the fleet. The constructor calls this, so a subclass sets what its
@@ -230,13 +230,8 @@ class OriginProcess(Process):
         return dict(self._service.handlers)
 
     def admits(self, publication: Publication) -> bool:
-        """Whether to keep a record and pass it on. One that locks the fleet takes effect."""
-        protection = self.protection
-        if protection.is_false_lock(publication):
-            return False
-        is_trusted = self._name_events.admits(publication)
-        protection.on_record(publication, is_trusted=is_trusted)
-        return is_trusted
+        """Whether to keep a record and pass it on."""
+        return self._name_events.admits(publication)
 
     def _name_handlers(self) -> ActionHandlers:
         return self._name_events.handlers()

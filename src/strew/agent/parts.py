@@ -41,7 +41,6 @@ from strew.api.client.client import Clients
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import Nudge
-from strew.fleet_key import FleetKey
 from strew.net.links.pacing import Pacer
 from strew.net.payload.payload_loops import threads_for
 from strew.net.ports.port import Identity
@@ -56,7 +55,7 @@ if TYPE_CHECKING:
     from strew.agent.fleet.known_tokens import KnownTokens
 
 TELL_WITHIN_S = 2.0
-"""After a change of its protection, a node announces within this time."""
+"""After a change of its certificate, a node announces within this time."""
 
 
 class Core:
@@ -71,19 +70,18 @@ class Core:
         self,
         settings: Settings,
         store: DiskStore,
-        key: FleetKey,
         protection: Protection,
         peer: PeerId | None = None,
         folder: Path | None = None,
         names: Callable[[Driver], KnownNames] = KnownNames,
     ) -> None:
-        self.settings, self.store, self.key, self.folder = settings, store, key, folder
+        self.settings, self.store, self.folder = settings, store, folder
         self.protection = protection
         self.trusting: Trusting = protection.trusting
         if protection.hand_made is not None:
             peer = protection.hand_made.certified.peer_id()
         self.peer = peer or PeerId(secrets.token_hex(16))
-        self.clients = Clients(key, protection.for_clients)
+        self.clients = Clients(protection.for_clients)
         self.metrics = AgentMetrics()
         self.trusting.on_refusal = self.metrics.name_refused
         self.driver = Driver(asyncio.get_running_loop())
@@ -95,7 +93,7 @@ class Core:
         """Build the carrier of gossip and the hash table. For `prefers_ipv4` see `own_host`."""
         return Gossiping(
             self.driver,
-            self.key,
+            self.protection.key,
             self.clients,
             self.metrics,
             seeds,
@@ -170,7 +168,6 @@ class Network:
         self.packs = Packs(settings.pack, driver, store.records, running, buckets.down, fallbacks)
         self.links = links = Links(
             self.identity,
-            core.key,
             driver,
             store,
             self.storing,
@@ -235,15 +232,11 @@ class Network:
             lambda: trackers.hears_others,
             lambda: SPREAD_PER_NODE_S * trackers.fleet_size,
         )
-        self.certificate = OwnCertificate(
-            settings, self.keeper, protection, lambda: trackers.answering is not None
-        )
+        self.certificate = OwnCertificate(settings, self.keeper)
         self.machine: ThisMachine = ThisMachine(
             settings,
             core.metrics.image_pulls,
             core.trusting.trust,
-            protection,
             self.reach,
             self.certificate,
         )
-        protection.on_change += self.port.replace_links, announce_soon

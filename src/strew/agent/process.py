@@ -74,7 +74,7 @@ class Process:
         self, core: Core, storage: Storage, network: Network, on_transfer: OnTransfer | None = None
     ) -> None:
         self._storage, self._network = storage, network
-        self.settings, self.store, self.key = core.settings, core.store, core.key
+        self.settings, self.store = core.settings, core.store
         self.trusting, self.protection = core.trusting, core.protection
         self.hand_made = core.protection.hand_made
         self.clients, self.metrics, self.names = core.clients, core.metrics, core.names
@@ -173,27 +173,24 @@ class Process:
         readers: Callable[[], Tokens] | None = None,
     ) -> Gate:
         """Build the gate of the HTTP API. It also accepts the read tokens of `readers`."""
-        gate = Gate(self.key, RequestMetrics(self.metrics.registry), guard, readers, fleet)
+        metrics = RequestMetrics(self.metrics.registry)
+        gate = Gate(self.protection.keyring, metrics, guard, readers, fleet)
         self._attach_gate(gate)
         return gate
 
-    def _attach_gate(self, gate: Gate, operator: str = "") -> None:
-        """Have a gate follow the state of the fleet and the notices of this node. For `operator`
-        see `Gate.lock`."""
-
-        def follow() -> None:
-            if self.protection.is_locked:
-                gate.lock(operator)
-
-        follow()
-        self.protection.on_change.append(follow)
+    def _attach_gate(self, gate: Gate) -> None:
+        """Tell a gate of notices and ended credentials, and have links keep to its scopes."""
         gate.upcoming = self.swarms.upcoming
+        if self.protection.folder or self.hand_made:
+            gate.ended_s = self.protection.evictions.ended_s
+        self._network.links.limit_of = gate.limit_of
 
     def _peer_handlers(self, gate: Gate) -> dict[str, Handler]:
         """Build the handlers that every process has."""
         reading, uplink, metrics = self.artifacts.readers.reading, self.buckets.up, self.metrics
         records = PackedAnswers(self._network.links.record_maker, uplink).records
-        files = FileHandlers(self.store, uplink, self.key, self.streams.arrival, reading, records)
+        keyring = self.protection.keyring
+        files = FileHandlers(self.store, uplink, keyring, self.streams.arrival, reading, records)
         return {
             **HealthHandlers(metrics.registry, self._why_not_ready, metrics.refreshes).handlers(),
             **PeerHandlers(self._peer_requests, gate).handlers(),

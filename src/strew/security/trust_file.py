@@ -7,7 +7,7 @@ trusted if this file or the setting `trust` has it, unless the file revokes it.
 import contextlib
 import fcntl
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Annotated
 
@@ -42,6 +42,7 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     form: int = FORM
     trusted: Annotated[tuple[_Trusted, ...], msgspec.Meta(max_length=ANCHORS_MAX)] = ()
     revoked: Annotated[tuple[KeyIdText, ...], msgspec.Meta(max_length=ANCHORS_MAX)] = ()
+    inherited: bool = False
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -49,15 +50,22 @@ class Policy(msgspec.Struct, frozen=True):
 
     anchors: tuple[Anchor, ...] = ()
     revoked: tuple[KeyId, ...] = ()
+    is_inherited: bool = False
+    """Whether all anchors have come from an issuer, and none from the operator."""
 
     def trusting(self, anchor: Anchor) -> "Policy":
         """Add an anchor. Its key is no longer revoked."""
         revoked = tuple(key for key in self.revoked if key != anchor.key.id)
         return Policy(tuple(dict.fromkeys((*self.anchors, anchor))), revoked)
 
+    def inheriting(self, anchors: Iterable[Anchor]) -> "Policy":
+        """Add the anchors of an issuer. A revoked key stays revoked."""
+        all_anchors = tuple(dict.fromkeys((*self.anchors, *anchors)))
+        return Policy(all_anchors, self.revoked, self.is_inherited or not self.anchors)
+
     def revoking(self, key: KeyId) -> "Policy":
-        """Revoke a key. Its anchors stay: without any anchor all members would be trusted."""
-        return Policy(self.anchors, tuple(dict.fromkeys((*self.revoked, key))))
+        """Revoke a key. Its anchors stay: without any, those of an issuer would be trusted."""
+        return Policy(self.anchors, tuple(dict.fromkeys((*self.revoked, key))), self.is_inherited)
 
 
 class TrustFile:
@@ -99,7 +107,7 @@ class TrustFile:
             raise self._bad(str(error)) from None
         except UsageError as error:
             raise self._bad(error.message) from None
-        return Policy(anchors, tuple(KeyId(key) for key in file.revoked))
+        return Policy(anchors, tuple(KeyId(key) for key in file.revoked), file.inherited)
 
     def change(self, edit: Callable[[Policy], Policy]) -> Policy:
         """Apply `edit` to the content and save the result, which a running process then loads.
@@ -118,7 +126,7 @@ class TrustFile:
             if max(len(policy.anchors), len(policy.revoked)) > ANCHORS_MAX:
                 raise UsageError(f"{self.path}: at most {ANCHORS_MAX} keys", hint="use patterns")
             trusted = tuple(_Trusted(anchor.key.text, anchor.pattern) for anchor in policy.anchors)
-            raw = msgspec.json.encode(_File(FORM, trusted, policy.revoked))
+            raw = msgspec.json.encode(_File(FORM, trusted, policy.revoked, policy.is_inherited))
             keep_private(lock, folder)
             write_whole(self.path, msgspec.json.format(raw) + b"\n")
         except OSError as error:

@@ -1,6 +1,6 @@
 """Access tokens on disk, and the admin token of the data folder's owner.
 
-`tokens.json` has the keys with which requests are signed. It is replaced atomically and flushed
+`tokens.json` has what tokens are checked with. It is replaced atomically and flushed
 before a change is reported, so a used join token stays used after a power loss. `admin.token` has
 the owner's admin token, created at the first start. Both files have mode 0600.
 """
@@ -31,16 +31,17 @@ from strew.security.access.tokens import (
     is_token,
     pin_of,
 )
-from strew.security.fleet_state import (
-    TOKENS_FILE,
-    read_if_there,
-)
 from strew.store.system import reserve
 from strew.store.system.posix import disk_error, write_whole
 from strew.store.system.private import make_private_folder
 from strew.store.system.textfile import decode_text
 
+TOKENS_FILE = "tokens.json"
 ADMIN_FILE = "admin.token"
+
+FILE_BYTES_MAX = 4 << 20
+"""The largest file of tokens that is read. That is several times the size of a full table of
+tokens; a larger file is not ours."""
 
 _VERSION = 3
 """The version of the list of tokens. Readers go by the format of the folder or database."""
@@ -71,9 +72,6 @@ class Vault:
         self._lock = threading.Lock()
         raw = read_if_there(self._path)
         self._tokens = Tokens(() if raw is None else parse_saved(raw, str(self._path)).tokens)
-        self.is_locked = False
-        """Whether the fleet is known to be locked, which trackers on one database tell each other.
-        It never becomes false."""
         self.owner = ""
         """The id of this process."""
         self._owners_pins: Sequence[bytes] = (b"",)
@@ -106,13 +104,7 @@ class Vault:
 
     def check(self, token: str) -> Grant | Fault:
         """Check a bearer token."""
-        return self._noted(self._tokens.check(token, self._clock()))
-
-    def grant(self, token_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
-        """Check the signer of a request; see Tokens.grant."""
-        return self._noted(self._tokens.grant(token_id, proves, self._clock()))
-
-    def _noted(self, found: Grant | Fault) -> Grant | Fault:
+        found = self._tokens.check(token, self._clock())
         if isinstance(found, Grant):
             self._shown.add(found.by)
         return found
@@ -231,10 +223,6 @@ class Vault:
             with self._lock:
                 self._save()
 
-    def lock(self) -> None:
-        """Set `is_locked`. Raises StrewError if the other trackers cannot be told."""
-        self.is_locked = True
-
     def own_admin_token(self) -> None:
         """Make sure that `admin.token` has a valid token, and revoke those that it had before. One
         with the pin of a foreign authority is replaced too. Raises DiskError if the file cannot be
@@ -307,6 +295,17 @@ class Vault:
 
     def _saved(self) -> Saved:
         return Saved(_VERSION, tuple(self.records()))
+
+
+def read_if_there(path: Path) -> bytes | None:
+    """The content of a file of tokens; None if it is missing. Raises DiskError."""
+    try:
+        with path.open("rb") as file:
+            return file.read(FILE_BYTES_MAX + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise disk_error(error, "read", path) from None
 
 
 def read_token(path: Path) -> str | None:

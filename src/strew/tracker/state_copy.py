@@ -16,10 +16,10 @@ from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, NotFoundError, UsageError, quoted
 from strew.protocol.envelope import is_history
 from strew.security.audit import AUDIT_FILE
-from strew.security.fleet_state import TOKENS_FILE, keep_state, state_in
 from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import TRUST_FILE
-from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
+from strew.security.vault import TOKENS_FILE
+from strew.settings.config import AUTHORITY_FILE
 from strew.store.disk import require_current_format
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
@@ -31,7 +31,7 @@ from strew.tracker.state.state import StateStore
 
 STATE_FILE: Final = "tracker.sqlite"
 
-KEY_FILES: Final = (FLEET_KEY_FILE, PUBLISHER_FILE, AUTHORITY_FILE)
+KEY_FILES: Final = (PUBLISHER_FILE, AUTHORITY_FILE)
 FILES: Final = (*KEY_FILES, TRUST_FILE, TOKENS_FILE)
 """Small files of a data folder that another tracker needs."""
 
@@ -52,8 +52,6 @@ class StateLocation(Protocol):
 
     def file(self, name: str) -> bytes | None: ...
     def put_files(self, files: dict[str, bytes]) -> None: ...
-    def is_locked(self) -> bool: ...
-    def lock(self) -> None: ...
     def recordings(self) -> Iterator[Recording]: ...
     def put_recording(self, recording: Recording) -> None: ...
     def audit(self) -> Iterable[bytes]: ...
@@ -67,8 +65,6 @@ def copy_state(source: StateLocation, target: StateLocation) -> Copied:
         raise UsageError("the target already has names", hint="copy to an empty one")
     files = {name: content for name in FILES if (content := source.file(name)) is not None}
     target.put_files(files)
-    if source.is_locked():
-        target.lock()
     named = {name.artifact for name in source.state.publications()}
     artifacts = [facts for facts in source.state.artifacts() if facts.artifact in named]
     for facts in artifacts:
@@ -142,12 +138,6 @@ class FolderLocation:
                     f"{self._folder / name} is another key", hint="copy to a new folder"
                 )
             write_whole(self._folder / name, content)
-
-    def is_locked(self) -> bool:
-        return state_in(self._folder) == "locked"
-
-    def lock(self) -> None:
-        keep_state(self._folder, "locked")
 
     def recordings(self) -> Iterator[Recording]:
         for summary in reversed(self._recordings.summaries()):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from strew import clocks
 from strew.agent.trust.keeper import IdentityKeeper
-from strew.agent.trust.protection import Protection
 from strew.api.formats.lifetimes import HAND_MADE, RENEWS_ITSELF, SHORT_S, SOON_S, Trouble
 from strew.security.certificates.identity import RENEW_AT_RATIO
 from strew.settings.settings import Settings
@@ -40,37 +39,25 @@ def authority_ends_s(pem: TlsBytes) -> float | None:
 
 
 class OwnCertificate:
-    """A view of the `keeper`. `has_tracker` says whether a tracker has answered this process."""
+    """A view of the `keeper`."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        keeper: IdentityKeeper,
-        protection: Protection,
-        has_tracker: Callable[[], bool],
-    ) -> None:
+    def __init__(self, settings: Settings, keeper: IdentityKeeper) -> None:
         self._settings = settings
         self._keeper = keeper
-        self._protection = protection
-        self._has_tracker = has_tracker
 
     def trouble(self) -> Trouble | None:
         """What is wrong with the certificate of this process; None if nothing is."""
         ends_s, problem, hint, is_usable = self._keeper.standing()
         trouble = Trouble(problem, hint, not is_usable) if problem else None
-        if not is_usable:
+        if not is_usable or ends_s is None:
             return trouble
-        if ends_s is None:  # a fleet without a tracker has no certificates
-            return trouble if self._has_tracker() else None
         left_s, life_s = ends_s - clocks.unix_s(), self._life_s()
         if self.hand_made_until_s():  # it is no fault that no tracker renews it
             return None if SOON_S <= left_s <= (1 - RENEW_AT_RATIO) * life_s else trouble
         if left_s >= OVERDUE_RATIO * life_s:
             return trouble
         problem = "; ".join(filter(None, ("the certificate was not renewed", problem)))
-        return Trouble(
-            problem, hint or "check that a tracker issues it", self._protection.is_locked
-        )
+        return Trouble(problem, hint or "check that a tracker issues it", True)
 
     def hand_made_until_s(self) -> int:
         """The unix time at which the certificate ends, if a person may have to replace it; else 0.

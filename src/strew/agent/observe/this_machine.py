@@ -14,7 +14,6 @@ from strew import __version__
 from strew.agent.fleet.reach import Reach
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.own_certificate import OwnCertificate
-from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
 from strew.protocol.publication import reason_text
 from strew.security.trust.policy import Trust
@@ -33,13 +32,11 @@ class ThisMachine:
         settings: Settings,
         image_pulls: ImagePulls,
         trust: Trust,
-        protection: Protection,
         reach: Reach,
         certificate: OwnCertificate,
     ) -> None:
         self._certificate = certificate
         self._reach = reach
-        self._protection = protection
         self._trust = trust
         self._image_pulls = image_pulls if "oci" in settings.mirror else None
         self.apply(settings)
@@ -62,13 +59,11 @@ class ThisMachine:
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
-        trouble, keyring = self._certificate.trouble(), self._protection.keyring
+        trouble = self._certificate.trouble()
         return msgspec.structs.replace(
             self._reach.added_to(self._facts),
             images=images,
             trusts=keys if is_listed else (),
-            wire=keyring.state if keyring is not None else "",
-            certified=self._protection.is_certified,
             certificate_trouble=reason_text(trouble.problem) if trouble else "",
             hand_made_until_s=self._certificate.hand_made_until_s(),
         )

@@ -22,13 +22,11 @@ from strew.agent.observe.release_metrics import ActiveVersions, MountedVersions
 from strew.agent.origin import FleetService, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import OnTransfer
-from strew.agent.trust.eviction import FleetKeyReplacement
-from strew.agent.trust.trusting import Trusting
+from strew.agent.trust.protection import Protection
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
 from strew.protocol.releases import DeploymentChanged
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -38,8 +36,7 @@ from strew.store.disk import DiskStore
 async def open_node(
     settings: Settings,
     store: DiskStore,
-    key: FleetKey,
-    trusting: Trusting,
+    protection: Protection,
     guard: Guard,
     *,
     seeds: tuple[Address, ...],
@@ -48,9 +45,9 @@ async def open_node(
 ) -> AsyncIterator[NodeProcess]:
     """Run a node that announces to the trackers of `settings.join`, and gossips with `seeds`.
     `pages` are the handlers of the dashboard and the mirrors."""
-    core = member_core(settings, store, key, trusting)
+    core = member_core(settings, store, protection)
     storage = NodeStorage(core)
-    tokens = KnownTokens(core.driver, key, settings.data_folder)
+    tokens = KnownTokens(core.driver, settings.data_folder)
     certificate = partial(member_certificate, core)
     network = Network(core, storage, core.gossiping(seeds), settings.join, certificate, tokens)
     process = NodeProcess(core, storage, network, guard, on_transfer, tokens)
@@ -142,24 +139,6 @@ class NodeProcess(MemberProcess):
     def _fleet_service(self, guard: Guard) -> FleetService:
         folder = self.settings.data_folder
         return self._service_by_gossip(guard, folder, lambda: self._tokens.tokens)
-
-    async def _establish_authority(self) -> None:
-        """Do nothing, because only trackers have the authority."""
-
-    def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:
-        """Return False, because no machine announces its address to a node."""
-        return False
-
-    def _key_replacement(self) -> FleetKeyReplacement:
-        return FleetKeyReplacement(
-            self.identity.node,
-            self.settings,
-            self.key,
-            self._vault,
-            self._forget,
-            lambda: None,
-            owns_key=not self.settings.join,
-        )
 
     def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
         """Leave out the joined trackers, because their event streams tell of a new key."""

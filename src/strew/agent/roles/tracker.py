@@ -23,24 +23,20 @@ from strew.agent.parts import Core, Network
 from strew.agent.process import OnTransfer
 from strew.agent.trust.admitted import keep_ephemeral
 from strew.agent.trust.custody import Custody
-from strew.agent.trust.eviction import FleetKeyReplacement
 from strew.agent.trust.fellows import Fellows
 from strew.agent.trust.issuers import issuers_in
 from strew.agent.trust.keeper import CertificateSource
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.revocations import Revocations
-from strew.agent.trust.trusting import Trusting
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.fleet import FleetHandlers
 from strew.api.server.events import EventFeed
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
-from strew.discovery.announce.address import address_of
-from strew.fleet_key import FleetKey
 from strew.net.ports.clients import CLIENTS_TRACKER_MAX, ClientConnections
 from strew.net.sockets.hosts import first_host
 from strew.protocol.messages import PeerId
 from strew.security.certificates.issuing import Issuer
-from strew.security.trust.keys import member_key
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tracker.boards.observer import Observer
@@ -51,8 +47,7 @@ from strew.tracker.service import Tracker
 async def open_tracker_process(
     settings: Settings,
     store: DiskStore,
-    key: FleetKey,
-    trusting: Trusting,
+    protection: Protection,
     tracker: Tracker,
     custody: Custody,
     *,
@@ -63,7 +58,7 @@ async def open_tracker_process(
     fleet, or gets it later. `pages` are the handlers of the dashboard and the mirrors."""
     seeds = (*settings.join, *await tracker.others())
     names = partial(TrackerNames, tracker=tracker)
-    core = member_core(settings, store, key, trusting, custody.holding, names)
+    core = member_core(settings, store, protection, names)
     storage = _storage(core, tracker)
     certificate = partial(_certificate, core, custody)
     network = Network(core, storage, core.gossiping(seeds), certificate_source=certificate)
@@ -121,7 +116,7 @@ class TrackerProcess(MemberProcess):
         self.tracker, settings, guard = tracker, core.settings, tracker.gate.guard
         tokens = None
         if custody.issuer is None:
-            tokens = KnownTokens(core.driver, core.key, settings.data_folder)
+            tokens = KnownTokens(core.driver, settings.data_folder)
         else:
             custody.issuer.evictions = core.protection.evictions
         lifetimes = TrackerLifetimes(
@@ -154,16 +149,15 @@ class TrackerProcess(MemberProcess):
         return [*self.settings.join, *issuers, *self.tracker.known_others]
 
     def _may_be_tracker(self, peer: PeerId) -> bool | None:
-        """Whether a machine may speak for others. Until the lock, each member can do that
-        anyway."""
+        """Whether a machine may speak for others; None if it is not known here."""
         holder = self.custody.holders.get_here(peer)
-        return not self.protection.is_locked or (holder.is_tracker if holder else None)
+        return holder.is_tracker if holder else None
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         """Have the tracker answer for the fleet, and let it see what its node knows by gossip."""
         tracker, gate, fleet = self.tracker, self.tracker.gate, self.tracker.fleet
         fleet.gossip = self._gossip
-        self._attach_gate(gate, self.identity.node if self.protection.negotiates else "")
+        self._attach_gate(gate)
         by_gossip = self._view_by_gossip(tracker.clock, None)  # the tracker saves the followers
         swarm_by_gossip = Observer(by_gossip, EventFeed(), tracker.clock, only_watched=True).swarm
         handlers = {
@@ -186,7 +180,6 @@ class TrackerProcess(MemberProcess):
             self.clients,
             admits=self.admits,
             trust=self.trusting.trust,
-            member=member_key(self.key).public.id,
             issuer=lambda: self.issuer,
             evict=self._evict_certificate,
             can_sign=lambda: self.trusting.problem() is None,
@@ -195,8 +188,8 @@ class TrackerProcess(MemberProcess):
     def _new_fellows(self) -> Fellows | None:
         """Build what shares the authority and the tokens with the other trackers, unless a database
         or a person does that."""
-        custody, signing = self.custody, self.trusting.publisher
-        if not custody.is_shared or signing is None:
+        custody = self.custody
+        if not custody.is_shared:
             return None
         host = first_host(self.settings.listen, self.settings.join)
         fellows = Fellows(
@@ -206,10 +199,9 @@ class TrackerProcess(MemberProcess):
             self.tracker,
             self._vault,
             self.names,
-            signing,
+            self.trusting,
             address=lambda: Address(host, self.port.port),
-            is_locked=lambda: self.protection.is_locked,
-            publish=self._locking.tell_of_issuer,
+            publish=self.tell_of_issuer,
         )
         self.keeper.other_problem = lambda: (
             custody.problem() or fellows.problem() or self.trusting.problem()
@@ -223,12 +215,6 @@ class TrackerProcess(MemberProcess):
 
     # --- the authority ---------------------------------------------------------------------------
 
-    async def _establish_authority(self) -> None:
-        if self._fellows is not None and self.issuer is None:
-            await self._fellows.establish()
-        if self.issuer is not None:
-            await self.keeper.look()
-
     def _on_authority(self, issuer: Issuer) -> None:
         """Begin to use the authority that this tracker has got, or a new one."""
         issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
@@ -241,21 +227,6 @@ class TrackerProcess(MemberProcess):
         certificates when they listen again, and so get new ones."""
         await self.keeper.look()
         self.tracker.feed.end_nodes()
-
-    def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:
-        known = self.tracker.state.node(PeerId(node))
-        return known is not None and address_of(source, known.peer.host, reached) != known.peer.host
-
-    def _key_replacement(self) -> FleetKeyReplacement:
-        return FleetKeyReplacement(
-            self.identity.node,
-            self.settings,
-            self.key,
-            self._vault,
-            self._forget,
-            self.custody.start_anew,
-            owns_key=True,
-        )
 
     def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
         """Add the joined trackers, because a tracker listens to no event stream of theirs."""

@@ -54,9 +54,9 @@ class Admitted:
             for anchor in self._trusting.shared_anchors()
         ]
         return AccessReport(
-            state=self._protection.state,
+            key_counts=self._protection.key_counts,
             has_authority=issuer is not None,
-            hand_made=not self._protection.negotiates,
+            hand_made=self._protection.hand_made is not None,
             tokens=[token for token in token_reports(self._vault) if token.state == "live"],
             keys=keys,
             machines=machines,

@@ -1,13 +1,13 @@
-"""A tracker's hold on the authority of its fleet.
+"""A process's hold on the authority of its fleet, which makes it an *issuer*.
 
     it comes from                  when
     the data folder or database    at the start
-    nowhere: it is made            at the first start of a tracker without --join, or when a token
-                                   or a lock needs one and the fleet has none
+    the operator's fleet key       at the first start with one, and when that key is replaced
+    nowhere: it is made            at the first start without --join and without a fleet key
     another tracker                strew.agent.trust.fellows
-    its predecessor                with `strew lock --new-authority`
+    its predecessor                with `strew lock`
 
-A tracker that has it issues its own certificate, which makes this a source of its identity
+An issuer issues its own certificate, which makes this a source of its identity
 (strew.agent.trust.keeper).
 """
 
@@ -21,20 +21,21 @@ from pathlib import Path
 from cryptography import x509
 
 from strew import clocks
-from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, StrewError, UsageError
+from strew.agent.trust.trusting import fleet_key_of
+from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, StrewError
+from strew.fleet_key import FleetKey
+from strew.logs import Logger
 from strew.net.sockets.hosts import ALL_INTERFACES, local_hosts
-from strew.security.certificates.authority import Authority, host_name
+from strew.security.certificates.authority import AUTHORITY_NAME, Authority, host_name, signer_in
 from strew.security.certificates.files import is_there, write_private
 from strew.security.certificates.holders import HOLDERS_FILE, CertificateHolders
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.pem import TlsBytes
 from strew.security.key_files import PUBLISHER_FILE
-from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
+from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
-
-AUTHORITY_NAME = "strew fleet"
 
 TIDY_EVERY_S = 3600.0
 """How often ephemeral machines that have lapsed are taken off the list."""
@@ -42,9 +43,11 @@ TIDY_EVERY_S = 3600.0
 Agree = Callable[[Authority], Authority]
 """Returns the newer of an authority and the one in the trackers' database, which then has it."""
 
+_log = Logger(__name__)
+
 
 class Custody:
-    """Holds the authority for the tracker with the id `node`. `on_authority` are called after each
+    """Holds the authority for the process with the id `node`. `on_authority` are called after each
     change of its `issuer`. Trackers on one database `agree` through that."""
 
     def __init__(
@@ -60,11 +63,11 @@ class Custody:
         self.on_authority: list[Callable[[Issuer], None]] = []
         self._unsaved: Authority | None = None
         self._tidy_s = clocks.monotonic_s()
-        self._is_given_up = False
+        self._key = fleet_key_of(settings)
         if settings.tls_issuer is not None:
             self.issuer = Issuer(Authority.open(settings.tls_issuer), holders)
-        elif not self.is_hand_made and (is_there(self._path) or not (settings.join or agree)):
-            self.issuer = Issuer(make_authority(settings.data_folder), holders)
+        elif not self.is_hand_made and (authority := self._open()) is not None:
+            self.issuer = Issuer(authority, holders)
         if self.issuer is not None and agree is not None:
             self.issuer.has_fellows()
         if self.issuer is not None and not self.is_hand_made:
@@ -72,25 +75,49 @@ class Custody:
             with contextlib.suppress(DiskError):  # the keeper reports it, and tries again
                 self.reconcile()
 
+    def _open(self) -> Authority | None:
+        """The authority of the data folder, which gets one unless the process joins a fleet."""
+        key, holding = self._key, self.holding
+        if is_there(self._path):
+            return self._with_key(make_authority(self._settings.data_folder, key))
+        if key is not None and holding.has_enrolled:
+            is_first = holding.signer is not None and bool(self._settings.join)
+        else:
+            is_first = not (holding.has_enrolled or (self._settings.join and key is None))
+        return make_authority(self._settings.data_folder, key) if is_first else None
+
+    def _with_key(self, authority: Authority) -> Authority:
+        """Go over to the authority of the configured fleet key, if that key has replaced the one
+        that counts. A key that has ended never counts again."""
+        if self._key is None:
+            return authority
+        wanted = Authority.of_key(self._key)
+        if wanted.succeeds(authority.certificate):
+            return authority
+        if signer_in(authority.certificate) is None or authority.succeeds(wanted.certificate):
+            _log.warning(
+                "the configured fleet key does not count in this fleet",
+                hint="remove the setting, and give machines and commands tokens: strew token new",
+            )
+            return authority
+        successor = authority.successor(wanted)
+        if self.agree is not None:
+            successor = self.agree(successor)
+        write_private(self._path, successor.file_content)
+        _log.warning("the fleet key is replaced: machines that came with the old one need the new")
+        return successor
+
+    @property
+    def is_by_key(self) -> bool:
+        """Whether the authority is that of the configured fleet key."""
+        return self._key is not None and self.holding.signer is not None
+
     @property
     def is_shared(self) -> bool:
         """Whether the authority is one that trackers give to each other: not a person's."""
         return not self.is_hand_made and self._settings.tls_issuer is None
 
     # --- changes ---------------------------------------------------------------------------------
-
-    async def establish(self) -> None:
-        """Make the authority of a fleet that has none. Raises DiskError."""
-        self.adopt(await in_thread(make_authority, self._settings.data_folder))
-
-    def require_replaceable(self) -> None:
-        """Raises UsageError unless this tracker can replace the authority."""
-        if self.issuer is None or not self.is_shared:
-            raise UsageError(
-                "this process has no authority that strew has made",
-                hint="run this at a tracker that 'strew access' lists; replace a CA of your own by "
-                "issuing new certificates",
-            )
 
     async def replace(self) -> None:
         """Replace the authority by a successor, once that is saved. Raises StrewError."""
@@ -116,16 +143,6 @@ class Custody:
         self._unsaved = authority
         for changed in self.on_authority:
             changed(issuer)
-
-    def start_anew(self) -> None:
-        """Leave a new authority without any machine for the next start, and save nothing more in
-        this run. Blocks. Raises DiskError."""
-        if self.issuer is not None and self.is_shared:
-            self._is_given_up = True
-            self.issuer = None
-            self.holders.drop([holder.node for holder in self.holders.all()])
-            self._path.unlink(missing_ok=True)
-            make_authority(self._settings.data_folder)
 
     def problem(self) -> StrewError | None:
         """What keeps this tracker's machines out, or would keep it from starting again."""
@@ -156,7 +173,7 @@ class Custody:
     def is_saved(self) -> bool:
         is_tidy = clocks.monotonic_s() < self._tidy_s
         is_all = self._unsaved is None and self.holders.is_saved and self.holding.is_saved()
-        return self._is_given_up or (is_tidy and is_all)
+        return is_tidy and is_all
 
     def reconcile(self) -> None:
         if self.issuer is not None and clocks.monotonic_s() >= self._tidy_s:
@@ -174,9 +191,7 @@ class Custody:
         issuer = self.issuer
         if issuer is None or issuer.evictions.has(self._node):
             return False
-        own = self.holding.certified
-        is_enrolled = own is not None and own.enrolment is not None
-        return is_enrolled or self.holding.authority != issuer.authority.certificate
+        return self.holding.has_enrolled or self.holding.authority != issuer.authority.certificate
 
     def wants(self) -> bool:
         issuer = self.issuer
@@ -188,29 +203,43 @@ class Custody:
     def _issue(self) -> None:
         if self.issuer is None:
             return
-        listen, name = self._settings.listen, socket.gethostname()
-        own = local_hosts(listen) if listen.host in ALL_INTERFACES else [listen.host]
-        hosts = [*self._settings.allow_host, name, *own]  # where curl may reach it
-        self.issuer.for_itself(
-            self.holding, self._node, self._settings.zone, host_name(name), hosts
-        )
+        before, now = self.holding.signer, signer_in(self.issuer.authority.certificate)
+        if before is not None and now not in (None, before):
+            self._drop_holders_of_key()
+        name = host_name(socket.gethostname())
+        hosts = own_hosts(self._settings)
+        self.issuer.for_itself(self.holding, self._node, self._settings.zone, name, hosts)
+
+    def _drop_holders_of_key(self) -> None:
+        """Take the machines off the list that came with a fleet key which another has replaced, or
+        they would follow. Those that have the new key come back by themselves."""
+        self.holders.drop([holder.node for holder in self.holders.all() if not holder.token])
 
 
-def make_authority(folder: Path) -> Authority:
-    """The authority in a data folder, created if it is missing."""
-    return Authority.in_file(folder / AUTHORITY_FILE, AUTHORITY_NAME)
+def own_hosts(settings: Settings) -> list[str]:
+    """The names and addresses at which a client may reach this process."""
+    listen = settings.listen
+    own = local_hosts(listen) if listen.host in ALL_INTERFACES else [listen.host]
+    return [*settings.allow_host, socket.gethostname(), *own]
+
+
+def make_authority(folder: Path, key: FleetKey | None = None) -> Authority:
+    """The authority in a data folder. If it is missing, it is made, or follows from a fleet key."""
+    path = folder / AUTHORITY_FILE
+    if key is not None and not is_there(path):
+        write_private(path, Authority.of_key(key).file_content)
+    return Authority.in_file(path, AUTHORITY_NAME)
 
 
 def require_secrets(settings: Settings) -> None:
     """Raises ConfigurationError if the data folder of a tracker has lost a secret, which a start
     would silently make anew. Only a tracker with the authority has a list of machines, and it has
-    all three secrets by then."""
+    both secrets by then."""
     folder = settings.data_folder
     if settings.tls_cert is not None or not is_there(folder / HOLDERS_FILE):
         return
     secrets = (
         (AUTHORITY_FILE, settings.tls_issuer, "join again"),
-        (FLEET_KEY_FILE, settings.fleet_key, "get the new key"),
         (PUBLISHER_FILE, settings.sign_with, "trust the new key"),
     )
     for name, setting, consequence in secrets:

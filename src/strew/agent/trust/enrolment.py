@@ -1,9 +1,9 @@
-"""A tracker's authority as the source of a running node's identity (strew.agent.trust.keeper).
+"""An issuer as the source of a machine's identity (strew.agent.trust.keeper).
 
-A node without a certificate asks for one with the fleet key, until the fleet is locked. A node with
-one shows it whenever it reaches a tracker anew, which may have been restored from a backup or have
-a new authority, and when it is due for renewal. It also shows it from time to time while no tracker
-lets it listen, as only that tells it of its own eviction, or of an authority that it has missed.
+A node shows its certificate whenever it reaches a tracker anew, which may have been restored from a
+backup or have a new authority, and when it is due for renewal. It also shows it from time to time
+while no tracker lets it listen, as only that tells it of its own eviction, or of an authority that
+it has missed.
 
 It asks the trackers of its settings, and then those that the fleet has recorded as issuers.
 """
@@ -13,24 +13,36 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Sequence
 
 from cryptography import x509
 
 from strew import clocks
+from strew.agent.data_folder import keep_peer_id, peer_id_in
 from strew.agent.fleet.trackers import Trackers
+from strew.agent.supervision import restart
 from strew.agent.trust.keeper import SPREAD_PER_NODE_S
-from strew.api.client.client import Clients, NodeClient
+from strew.agent.trust.protection import Protection
+from strew.agent.trust.trusting import Trusting, fleet_key_of
+from strew.api.client.client import NodeClient
 from strew.api.client.enrolling import enrol, renew, telling, without_certificate
 from strew.content.reference import Address
-from strew.errors import DeniedError, NotFoundError, StrewError
-from strew.fleet_key import FleetKey
+from strew.errors import (
+    DeniedError,
+    DiskError,
+    NotFoundError,
+    ProtocolError,
+    StrewError,
+    UsageError,
+)
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
-from strew.security.certificates.authority import request_of
+from strew.security.access.joining import NOT_ENROLLED, Welcome
+from strew.security.certificates.authority import new_key, request_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.pem import TlsBytes
+from strew.security.trust.anchors import Anchor, parse_anchor
+from strew.security.trust.keys import member_key
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -41,30 +53,112 @@ anew with a stream or a new certificate."""
 _log = Logger(__name__)
 
 
+class Enrolling:
+    """Gets the certificate in `holding` from the issuers of `settings`, and `trusting` their keys.
+    The methods raise the most telling error if no issuer gives one."""
+
+    def __init__(self, settings: Settings, holding: HeldCertificate, trusting: Trusting) -> None:
+        self.settings, self.holding, self._trusting = settings, holding, trusting
+
+    async def enrol(self, token: str, *, anew: bool = False, as_tracker: bool = False) -> None:
+        """Get a certificate for a token, and save it with the node id in it. With `anew` it is for
+        a new key."""
+        settings, holding = self.settings, self.holding
+        key = new_key() if anew else await in_thread(holding.key)
+        request = request_of(key, socket.gethostname(), is_tracker=as_tracker)
+        node = peer_id_in(settings.data_folder)
+        welcome = await _first_answer(
+            settings.join, lambda client: enrol(client, token, request, node, settings.zone)
+        )
+        self._trusting.inherit(_anchors_in(welcome), is_welcome=True)
+        certified = holding.take(welcome.chain, welcome.authority.encode(), key)
+        holding.save()
+        keep_peer_id(settings.data_folder, certified.digits)
+
+    async def renew(self, recorded: Sequence[Address] = ()) -> None:
+        """Show the certificate, and take the one in the answer, in memory. `recorded` are further
+        issuers to ask."""
+        settings, holding = self.settings, self.holding
+        addresses = tuple(dict.fromkeys((*settings.join, *recorded)))
+        if not addresses:
+            return
+        try:
+            welcome = await _first_answer(addresses, lambda client: renew(client, holding))
+        except NotFoundError as error:
+            raise self._explained(error) from None
+        self._trusting.set_member(holding.signer)
+        try:
+            self._trusting.inherit(_anchors_in(welcome))
+        except DiskError as error:
+            _log.warning("cannot save the keys that the fleet trusts", reason=error.message)
+        holding.take(welcome.chain, welcome.authority.encode())
+
+    @property
+    def is_by_key(self) -> bool:
+        """Whether the machine came with the fleet key of its settings."""
+        key, own = fleet_key_of(self.settings), self.holding.certified
+        if key is None or own is None or own.enrolment is None or own.enrolment.token:
+            return False
+        return self.holding.signer == member_key(key).public
+
+    def _explained(self, error: NotFoundError) -> StrewError:
+        if error.message != NOT_ENROLLED or not self.is_by_key:
+            return error
+        return KeyRefusedError(
+            "the fleet key of this machine does not count: the fleet has another one, or none",
+            hint="give it the present key, or a join token: 'strew token new --role join'",
+        )
+
+
+class KeyRefusedError(DeniedError):
+    """An issuer does not know the authority of a machine's fleet key, or has replaced it."""
+
+
+async def _first_answer(
+    addresses: Sequence[Address], ask: Callable[[NodeClient], Awaitable[Welcome]]
+) -> Welcome:
+    errors: list[StrewError] = []
+    for address in addresses:
+        try:
+            async with without_certificate(address) as client:
+                return await ask(client)
+        except StrewError as error:
+            errors.append(error)
+    raise telling(errors)
+
+
+def _anchors_in(welcome: Welcome) -> list[Anchor]:
+    try:
+        return [parse_anchor(text) for text in welcome.trust]
+    except UsageError as error:
+        raise ProtocolError(f"the issuer has sent an invalid key: {error.message}") from None
+
+
+def join_token_of(settings: Settings) -> str | None:
+    """The token with which a machine gets in if its certificate or its fleet key does not count."""
+    return settings.join_token
+
+
 class Enrolled:
-    """Gets a node's certificate from the authority of a tracker. `recorded` gives the addresses of
-    the recorded issuers."""
+    """Keeps the certificate of the running node with the id `node` valid. `recorded` gives the
+    addresses of the recorded issuers."""
 
     def __init__(
         self,
         settings: Settings,
-        key: FleetKey,
         node: str,
-        holding: HeldCertificate,
+        protection: Protection,
         trackers: Trackers,
-        clients: Clients,
         recorded: Callable[[], Sequence[Address]],
-        is_locked: Callable[[], bool],
     ) -> None:
+        assert protection.holding is not None
         self._settings = settings
-        self._key = key
         self._node = node
-        self._holding = holding
+        self._holding = holding = protection.holding
+        self._enrolling = Enrolling(settings, holding, protection.trusting)
         self._trackers = trackers
-        self._clients = clients
         self._recorded = recorded
         self._knows_issuer = False
-        self._is_locked = is_locked
         self._contacts = 0
         """The value of `_count_contacts` at the last request."""
         self._pause_start_s = clocks.monotonic_s()
@@ -73,7 +167,7 @@ class Enrolled:
         """The number of the present pause of CUT_OFF."""
         self._certificate = holding.certificate
         """The certificate at the start of the first pause."""
-        if holding.certified and holding.certified.zone != settings.zone and is_locked():
+        if holding.certified and holding.certified.zone != settings.zone:
             _log.warning(
                 "the other machines believe the zone in this node's certificate, not its setting",
                 zone=holding.certified.zone,
@@ -96,8 +190,8 @@ class Enrolled:
 
     def has_news(self) -> bool:
         """Whether a tracker was reached anew, none has let this node listen for a while, or the
-        fleet has got its first authority."""
-        if self._holding.pem is None and not self._knows_issuer and self._recorded():
+        node has learned of an issuer that may not have listed it."""
+        if not self._knows_issuer and not self._trackers.hears_others and self._recorded():
             self._knows_issuer = True
             return True
         now_s, certificate = clocks.monotonic_s(), self._holding.certificate
@@ -120,72 +214,27 @@ class Enrolled:
         await asyncio.sleep(random.uniform(0, SPREAD_PER_NODE_S * self._trackers.fleet_size))
         self._contacts = self._count_contacts()
         self._pause_start_s, self._pauses = clocks.monotonic_s(), self._pauses + 1
-        holding, is_locked = self._holding, self._is_locked()
-        certified = holding.certified
-        is_own = holding.has_key and (certified is None or certified.digits == self._node)
-        is_moved = certified is not None and certified.zone != self._settings.zone
-        errors: list[StrewError] = []
-        if is_own and (is_locked or not is_moved):
-            for address in dict.fromkeys((*self._settings.join, *self._recorded())):
-                try:
-                    async with self._client(address) as client:
-                        await renew(client, holding)
-                    return
-                except StrewError as error:
-                    errors.append(error)
-            of_joined = errors[: len(self._settings.join)]  # a recorded issuer may be gone
-            is_unknown = bool(of_joined) and _is_unknown(of_joined)
-            if errors and (is_locked or (certified and not is_unknown)):
-                await self._return_by_token(telling(errors))
-                return
-        await self._enrol(errors)
+        try:
+            await self._enrolling.renew(self._recorded())
+        except DeniedError as error:
+            if not await self._return_by_token(error):
+                raise
 
-    async def _enrol(self, errors: list[StrewError]) -> None:
-        """Enrol with the fleet key. It is no failure if no tracker has an authority."""
-        request = request_of(await in_thread(self._holding.key), socket.gethostname())
-        zone, token = self._settings.zone, self._settings.join_token or ""
-        for address in self._settings.join:
-            try:
-                async with self._client(address) as client:
-                    welcome = await enrol(client, self._key, request, self._node, zone, token)
-            except StrewError as error:
-                errors.append(error)
-            else:
-                self._holding.take(welcome.chain, welcome.authority.encode())
-                return
-        if errors and (self._holding.has_key or not _is_unknown(errors)):
-            raise telling(errors)
-
-    async def _return_by_token(self, error: StrewError) -> None:
-        """Enrol an ephemeral machine whose membership has lapsed, with the token of its image.
-        Raises `error` on any other machine."""
-        certified, token = self._holding.certified, self._settings.join_token
-        if not (certified and certified.is_ephemeral and token and isinstance(error, DeniedError)):
-            raise error
-        request = request_of(self._holding.key(), socket.gethostname())
-        for address in self._settings.join:
-            try:
-                async with without_certificate(address) as client:
-                    welcome = await enrol(client, token, request, self._node, self._settings.zone)
-            except StrewError as refusal:
-                _log.debug("the join token does not let it in again", reason=refusal.message)
-            else:
-                self._holding.take(welcome.chain, welcome.authority.encode())
-                return
-        raise error
-
-    @asynccontextmanager
-    async def _client(self, address: Address) -> AsyncIterator[NodeClient]:
-        """A client that needs no new handshake where that is known to work."""
-        holding = self._holding
-        is_open = not self._is_locked() and (holding.certificate is None or holding.is_valid())
-        if is_open and address in self._settings.join:
-            yield self._clients.at(address, named=True)
-        else:
-            async with without_certificate(address) as client:
-                yield client
-
-
-def _is_unknown(errors: list[StrewError]) -> bool:
-    """Whether all that were asked have no authority, or another one."""
-    return isinstance(telling(errors), NotFoundError)
+    async def _return_by_token(self, error: DeniedError) -> bool:
+        """Enrol with the join token if the fleet key does not count, or if the membership of an
+        ephemeral machine has lapsed. Returns whether that has let the machine in."""
+        own, token = self._holding.certified, join_token_of(self._settings)
+        is_ephemeral = own is not None and own.is_ephemeral
+        if token is None or not self._settings.join:
+            return False
+        if not (is_ephemeral or isinstance(error, KeyRefusedError)):
+            return False
+        try:
+            await self._enrolling.enrol(token)
+        except StrewError as refusal:
+            _log.info("the join token does not let this machine in", reason=refusal.message)
+            return False
+        if (own := self._holding.certified) is not None and own.digits != self._node:
+            _log.warning("the join token has given this machine a new id: restarting")
+            restart()
+        return True

@@ -5,9 +5,8 @@ Each tracker asks each of its *fellows* for the authority, the tokens and the en
 request's cursor, so the next request confirms the last answer. Tokens and machines are merged by
 rules that need no order: what has ended at one tracker has ended at all.
 
-A tracker gives all that only to a machine that has enrolled with a token for trackers. A second
-tracker may instead start with a copy of the signing key. So a machine also counts if it proves that
-key and has an address of this tracker's --join.
+A tracker gives all that only to a machine that has enrolled with a token for trackers. While a
+fleet key counts, it also gives it to one that proves the authority of that key.
 
 Trackers on one database share through that, and ask each other nothing.
 """
@@ -19,8 +18,8 @@ import contextlib
 import math
 import random
 import secrets
-import socket
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Never
 
 import msgspec
@@ -32,7 +31,8 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.custody import Custody
 from strew.agent.trust.grants import SETTLE_WITHIN_S, SILENT_S, Fellow, Grants
 from strew.agent.trust.issuers import issuers_in
-from strew.api.client.enrolling import copy_from, has_authority, without_certificate
+from strew.agent.trust.trusting import Trusting
+from strew.api.client.enrolling import copy_from, without_certificate
 from strew.api.formats.problem import HttpRefusal
 from strew.api.handlers.joining import USE_TOKEN
 from strew.api.server.bodies import body_of
@@ -53,9 +53,11 @@ from strew.logs import Logger
 from strew.protocol.records import Issuing, Revocation, Spent
 from strew.security.access.joining import COPY_HELD_S, Cursor, FellowRequest
 from strew.security.certificates import copying
-from strew.security.certificates.authority import Applicant, Authority, digest_of
+from strew.security.certificates.authority import Applicant, Authority, digest_of, signer_in
+from strew.security.certificates.holders import Holder
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.uses import TokenUse
+from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -80,8 +82,8 @@ _use_decoder = msgspec.json.Decoder(TokenUse)
 
 
 class Fellows:
-    """Exchanges state with the fellows of the tracker with the id `node`, which signs versions with
-    `signing`. `publish` signs and spreads a record, unless the fleet has it."""
+    """Exchanges state with the fellows of the tracker with the id `node`, whose keys are in
+    `trusting`. `publish` signs and spreads a record, unless the fleet has it."""
 
     def __init__(
         self,
@@ -91,15 +93,16 @@ class Fellows:
         tracker: Tracker,
         vault: Vault,
         names: KnownNames,
-        signing: SigningKey,
+        trusting: Trusting,
         *,
         address: Callable[[], Address],
-        is_locked: Callable[[], bool],
         publish: Callable[[Issuing], Awaitable[None]],
     ) -> None:
         self._settings, self._node, self._custody = settings, node, custody
-        self._tracker, self._vault, self._names, self._signing = tracker, vault, names, signing
-        self._address, self._is_locked, self._publish = address, is_locked, publish
+        self._tracker, self._vault, self._names, self._trusting = tracker, vault, names, trusting
+        assert trusting.publisher is not None, "every tracker signs"
+        self._signing = trusting.publisher
+        self._address, self._publish = address, publish
         self._run = secrets.token_hex(8)
         self._revision, self._state = 0, tuple[object, ...]()
         self._fellows: dict[str, Fellow] = {}
@@ -110,42 +113,19 @@ class Fellows:
         tracker's."""
         self._errors: dict[Address, StrewError] = {}
         self._grants = Grants(
-            node, custody, vault, signing, self._fellows, merge=self._merge, settle=self.settle
+            node, custody, vault, self._fellows, merge=self._merge, settle=self.settle
         )
-        self._establishing = asyncio.Lock()
         self._is_stopped = False
 
     def problem(self) -> StrewError | None:
-        """Why this tracker of a locked fleet could not carry it alone."""
-        if self._custody.issuer is None and self._is_locked():
+        """Why this tracker could not carry its fleet alone."""
+        if self._custody.issuer is None:
             return DeniedError(
-                "this tracker has no authority, so all certificates expire within a week "
+                "this tracker has no authority, so no machine can join or be evicted "
                 "if the other trackers are lost",
                 hint="start it with the token of 'strew token new --role join --tracker'",
             )
         return next((e for e in self._errors.values() if isinstance(e, _OtherAuthorityError)), None)
-
-    # --- the first authority ---------------------------------------------------------------------
-
-    async def establish(self) -> None:
-        """Make an authority if the fleet has none. Raises DiskError, and UnavailableError if a
-        tracker of --join does not tell whether it has one."""
-        custody = self._custody
-        async with self._establishing:
-            is_known = custody.holding.authority is not None and self._is_locked()
-            if custody.issuer or custody.agree or is_known or issuers_in(self._names, self._node):
-                return
-            for address in self._settings.join:
-                try:
-                    if await has_authority(address):
-                        return
-                except UnavailableError as error:
-                    raise UnavailableError(
-                        f"{address} may have the authority of the fleet: {error.message}",
-                        hint="start that tracker; if it is gone, take it out of --join",
-                    ) from None
-            await custody.establish()
-            _log.info("this tracker has made the authority of its fleet")
 
     # --- answering -------------------------------------------------------------------------------
 
@@ -168,7 +148,7 @@ class Fellows:
 
             return handle
 
-        joining = ("join", "enrol") if self._custody.agree is None else ()
+        joining = ("enrol",) if self._custody.agree is None else ()
         changing = ("token-new", "token-revoke", "evict", "set-state")
         return {
             "fellows": self._answer,
@@ -226,27 +206,21 @@ class Fellows:
             raise NotFoundError("this process has no authority to share")
         if await in_thread(issuer.is_evicted, asked.node):
             raise DeniedError(f"{asked.node} was evicted from this fleet")
-        if holder is not None and holder.key == digest_of(applicant.public):
-            has_key = copying.proves_signing_key(asked, self._signing.public)
-            if not holder.is_tracker and has_key and await in_thread(self._is_joined, source):
-                holder = replace(holder, is_tracker=True)
-                await in_thread(custody.holders.claim, holder)
-            if holder.is_tracker:
-                issuer.has_fellows()
-                return issuer
+        key, authority = digest_of(applicant.public), issuer.authority
+        is_listed = holder is not None and holder.key == key and holder.is_tracker
+        key_counts = signer_in(authority.certificate) is not None
+        if not is_listed and key_counts and copying.proves_authority(asked, authority):
+            if holder is None or holder.key != key:
+                holder = Holder(asked.node, key, "", 0, source=source)
+            tracker = replace(holder, is_tracker=True)
+            is_listed = await in_thread(partial(custody.holders.claim, tracker, replaces=True))
+        if is_listed:
+            issuer.has_fellows()
+            return issuer
         raise DeniedError(
             f"{asked.node} has not joined as a tracker",
             hint="start it with the token of 'strew token new --role join --tracker'",
         )
-
-    def _is_joined(self, source: str) -> bool:
-        """Whether a host of --join has this address. Blocks."""
-        for host, port in self._settings.join:
-            with contextlib.suppress(OSError, UnicodeError):
-                found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-                if any(address[0] == source for *_, address in found):
-                    return True
-        return False
 
     def _copy_after(self, cursor: Cursor, issuer: Issuer) -> copying.Copy:
         changed = self._custody.holders.changed_since(cursor.serial)
@@ -280,7 +254,7 @@ class Fellows:
                 self._note_changes()
                 own = self._address()
                 others = {*self._settings.join, *issuers_in(self._names, self._node)} - {own}
-                if custody.issuer is not None and (others or self._is_locked()):
+                if custody.issuer is not None:
                     await self._publish(Issuing(self._node, own))
                 if custody.agree is None:
                     for address in sorted(others - following.keys()):
@@ -310,8 +284,13 @@ class Fellows:
                     continue
                 async with without_certificate(address) as client:
                     while True:
+                        issuer = self._custody.issuer
                         copy, authority = await copy_from(
-                            client, self._node, self._custody.holding, cursor, self._signing
+                            client,
+                            self._node,
+                            self._custody.holding,
+                            cursor,
+                            issuer.authority if issuer is not None else None,
                         )
                         await self._take(address, copy, authority)
                         cursor, failures = copy.cursor, 0
@@ -321,7 +300,9 @@ class Fellows:
             except StrewError as error:
                 if not failures and not isinstance(error, NotFoundError):
                     _log.info("cannot follow a tracker", tracker=str(address), reason=error.message)
-                self._errors[address], failures = error, failures + 1
+                is_refused = isinstance(error, DeniedError) and self._custody.is_by_key
+                self._errors[address] = _other_key(address) if is_refused else error
+                failures += 1
                 self._grants.note_tried(address)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RETRY.pause_s(failures, rng)):
@@ -346,6 +327,8 @@ class Fellows:
         fellow = self._fellows.setdefault(copy.node, Fellow())
         fellow.heard_s = clocks.monotonic_s()
         fellow.grants_at = address
+        if self._trusting.trust.trusts_members:  # so that its versions outlast the fleet key
+            self._trusting.inherit([Anchor(SigningKey.from_pem(copy.signing_key).public)])
         await self._merge_holders(copy)
         custody.adopt(authority)
         assert custody.issuer is not None
@@ -374,6 +357,14 @@ class Fellows:
 
 class _OtherAuthorityError(DeniedError):
     """Two trackers have each made or replaced the authority."""
+
+
+def _other_key(address: Address) -> _OtherAuthorityError:
+    return _OtherAuthorityError(
+        f"the fleet key of this tracker does not count at tracker {address}",
+        hint="give both the same key, or start this one with the token of "
+        "'strew token new --role join --tracker'",
+    )
 
 
 async def _response(

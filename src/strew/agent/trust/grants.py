@@ -25,7 +25,6 @@ from strew.security.access.joining import COPY_HELD_S, Cursor
 from strew.security.certificates import copying
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.uses import TokenUse
-from strew.security.trust.keys import SigningKey
 from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread
 
@@ -68,13 +67,12 @@ class Grants:
         node: str,
         custody: Custody,
         vault: Vault,
-        signing: SigningKey,
         fellows: Mapping[str, Fellow],
         *,
         merge: Callable[[copying.Copy], Awaitable[None]],
         settle: Callable[[], Awaitable[None]],
     ) -> None:
-        self._node, self._custody, self._vault, self._signing = node, custody, vault, signing
+        self._node, self._custody, self._vault = node, custody, vault
         self._fellows, self._merge, self._settle = fellows, merge, settle
         self.untried: set[Address] = set()
         """The fellows that have neither sent a whole copy in this run nor failed."""
@@ -150,7 +148,7 @@ class Grants:
 
     async def _ask_for(self, use: TokenUse, address: Address, issuer: Issuer) -> copying.Copy:
         key = self._custody.holding.key()
-        asked = copying.request_copy(self._node, key, Cursor(), self._signing, use)
+        asked = copying.request_copy(self._node, key, Cursor(), None, use)
         async with without_certificate(address) as client:
             answer = await client.tracker_secrets(asked)
         if not copying.is_from(asked, answer, issuer.authority):

@@ -15,15 +15,14 @@ from cryptography import x509
 
 from strew import clocks
 from strew.api.formats.values import RenewedCertificate
-from strew.errors import ConfigurationError, NotFoundError
+from strew.errors import ConfigurationError, NotFoundError, UnavailableError
 from strew.security.certificates.authority import Authority, request_of
 from strew.security.certificates.credentials import TlsCredentials, load
 from strew.security.certificates.eviction import Evictions
 from strew.security.certificates.files import write_public
 from strew.security.certificates.identity import RENEW_AT_RATIO, Certified, is_due
-from strew.security.certificates.parsing import certified_by
+from strew.security.certificates.parsing import UNREADABLE, certified_by
 from strew.security.certificates.pem import TlsBytes, TlsFiles
-from strew.security.certificates.refusals import lacks_certificate
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -62,25 +61,21 @@ class HandMade:
             self.keyring.admit_applicants()
 
     @classmethod
-    def from_settings(cls, settings: Settings) -> HandMade | None:
-        """Load the certificate that the settings name, or return None in profile lab. Raises
-        ConfigurationError if a setting is missing, or is set but not used."""
+    def from_settings(cls, settings: Settings) -> HandMade:
+        """Load the certificate that the settings name. Raises ConfigurationError if a setting is
+        missing."""
         named = {
             "tls-ca": settings.tls_ca,
             "tls-cert": settings.tls_cert,
             "tls-key": settings.tls_key,
         }
-        if settings.profile != "strict":
-            given = [key for key, path in named.items() if path is not None]
-            if given:
-                raise ConfigurationError(
-                    f"{given[0]} is set, but only profile strict takes hand-made certificates",
-                    hint="use --profile strict, or remove the setting",
-                )
-            return None
         for key, path in named.items():
             if path is None:
-                raise lacks_certificate(key)
+                raise ConfigurationError(
+                    f"a hand-made certificate also needs --{key}",
+                    hint="'strew key ca' and 'strew key issue' make the three files; instead of "
+                    "them a node can use a join token, and a command --token",
+                )
         assert settings.tls_ca and settings.tls_cert and settings.tls_key
         files = TlsFiles(settings.tls_ca, settings.tls_cert, settings.tls_key)
         issuer = settings.tls_issuer
@@ -174,3 +169,29 @@ class HandMade:
                 hint="restart the process to use it",
             )
         return new
+
+
+def require_valid_today(settings: Settings) -> None:
+    """Raises UnavailableError if the certificate of this machine, or its CA, is not valid at the
+    machine's present date. The date may be wrong for a while after booting, so a service ends with
+    an exit code after which it is started again."""
+    if settings.tls_cert is None or settings.tls_ca is None:
+        return
+    now = clocks.utc_now()
+    for path, needs in ((settings.tls_cert, all), (settings.tls_ca, any)):
+        try:
+            found = x509.load_pem_x509_certificates(path.read_bytes())
+        except (OSError, *UNREADABLE):
+            return  # whoever loads the files says what is wrong with them
+        if not needs(
+            certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
+            for certificate in found
+        ):
+            since = min(certificate.not_valid_before_utc for certificate in found)
+            until = min(certificate.not_valid_after_utc for certificate in found)
+            reason = "has expired" if now >= until else "is not valid yet"
+            raise UnavailableError(
+                f"certificate {str(path)!r} {reason}: it is valid from {since:%F} to {until:%F}, "
+                f"and this machine's date is {now:%F}",
+                hint="set the clock, or issue a new one: strew key issue NAME --ca DIR",
+            )

@@ -4,8 +4,7 @@ Every second it compares three things: the certificate that the process should h
 files, and the one that it presents. It then loads, saves, renews or enrols. So it does not matter
 which event has made them differ: a clock that was set, a full disk, a lost file, or a month asleep.
 
-The certificate has one of three sources. Without one, the process presents what follows from the
-fleet key (strew.security.certificates.derived), which never ends.
+The certificate has one of three sources. That of a command or a ticket stays as it is.
 
     made by hand   strew.agent.trust.hand_made
     enrolled       strew.agent.trust.enrolment
@@ -130,7 +129,7 @@ class IdentityKeeper:
         self._looking = asyncio.Lock()
         self.other_problem: Callable[[], StrewError | None] = lambda: None
         """A further problem to report, which does not keep the process from working."""
-        if source is not None and source.pem is not None and protection.keyring is not None:
+        if source is not None and source.pem is not None:
             self._presented = source.pem
             if protection.keyring.files != source.pem:
                 protection.keyring.use(source.pem)
@@ -148,8 +147,8 @@ class IdentityKeeper:
         )
 
     def obstacle(self) -> StrewError | None:
-        """Why the process cannot take part in its locked fleet now; None if it can."""
-        if self.source is None or not self._protection.is_locked:
+        """Why the process cannot take part in its fleet now; None if it can."""
+        if self.source is None:
             return None
         refusal, own = self._of_request, self.source.certificate
         if isinstance(refusal, DeniedError) and not self._is_admitted():
@@ -174,8 +173,7 @@ class IdentityKeeper:
             return None
         own, failure = self.source.certificate, self._of_request
         is_needed = own is None or is_due(own, clocks.utc_now())
-        is_out = self._protection.is_locked and not self._is_admitted()
-        is_unknown = is_out and isinstance(failure, NotFoundError)
+        is_unknown = not self._is_admitted() and isinstance(failure, NotFoundError)
         if failure is not None and (is_needed or is_unknown or isinstance(failure, DeniedError)):
             return failure
         if own is not None and is_needed and self._failures:
@@ -245,12 +243,13 @@ class IdentityKeeper:
 
     def _present(self, pem: TlsBytes, event: str) -> None:
         keyring, before = self._protection.keyring, self._presented
-        assert keyring is not None and self.source is not None and self.source.certificate
-        if before is not None and before.ca != pem.ca and not keyring.is_hand_made:
+        assert self.source is not None and self.source.certificate
+        if before is not None and not keyring.is_hand_made and _differ(before.ca, pem.ca):
             _log.warning("the fleet has a new authority")
             self._retired = before.ca, clocks.monotonic_s() + OVERLAP_S + 2 * self._spread_s()
         keyring.use(replace(pem, ca=pem.ca + self._retired[0]) if self._retired else pem)
         self._presented = pem
+        self._protection.follow_authority()
         until = f"{self.source.certificate.not_valid_after_utc:%F %T}"
         _log.info("enrolled" if before is None else event, until=until)
         self._on_change()
@@ -259,10 +258,9 @@ class IdentityKeeper:
         from cryptography import x509
 
         keyring, pem, self._retired = self._protection.keyring, self._presented, None
-        assert keyring is not None and pem is not None
+        assert pem is not None
         keyring.use(pem)
-        if keyring.is_locked:
-            self._protection.evictions.end_all_but(x509.load_pem_x509_certificate(pem.ca))
+        self._protection.evictions.end_all_but(x509.load_pem_x509_certificate(pem.ca))
 
     def _report(self) -> None:
         """Log a problem when it is new, and from time to time while it lasts."""
@@ -275,6 +273,15 @@ class IdentityKeeper:
             log = _log.info if is_early else _log.warning
             log("certificate in trouble", reason=error.message, hint=error.hint)
         self._logged = kind
+
+
+def _differ(one: bytes, other: bytes) -> bool:
+    """Whether two certificates in PEM are of different authorities. Each holder of a fleet key
+    makes its own copy of the same."""
+    from cryptography import x509
+
+    first, second = map(x509.load_pem_x509_certificate, (one, other))
+    return first.public_key() != second.public_key()
 
 
 def _wrong_clock(own: x509.Certificate) -> StrewError:

@@ -1,4 +1,4 @@
-"""Keeps `tokens.json`, `admin.token` and `fleet.state` as the running process needs them.
+"""Keeps `tokens.json` and `admin.token` as the running process needs them.
 
 The files may be deleted or damaged, the disk may have been full when they changed, and a token may
 have ended. So they are compared with the process all the time, and written again.
@@ -9,17 +9,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Never
 
-from strew.agent.trust.protection import Protection
 from strew.api.server.gate import Gate
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state
-from strew.security.vault import ADMIN_FILE, Vault
-from strew.settings.settings import Settings
+from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
 from strew.tasks import in_thread, next_beat_when
 
 LOOK_EVERY_S = 2.0
-"""How often the files are checked, by three `stat` calls. Higher: a lost admin token stays valid
+"""How often the files are checked, by two `stat` calls. Higher: a lost admin token stays valid
 for longer."""
 
 _log = Logger(__name__)
@@ -29,16 +26,10 @@ class TokenKeeper:
     """Keeps the token files of a long-running process, whose `gate` checks the tokens of
     `vault`."""
 
-    def __init__(
-        self, settings: Settings, vault: Vault, gate: Gate, protection: Protection
-    ) -> None:
-        self._folder = settings.data_folder
-        self._files = [self._folder / name for name in (TOKENS_FILE, ADMIN_FILE, STATE_FILE)]
-        self._saves_state = settings.tls_cert is None
-        """Whether the state of the fleet is saved. Hand-made certificates lock only the process."""
+    def __init__(self, folder: Path, vault: Vault, gate: Gate) -> None:
+        self._files = [folder / TOKENS_FILE, folder / ADMIN_FILE]
         self._vault = vault
         self._gate = gate
-        self._protection = protection
 
     async def run(self) -> Never:
         """Keep the files until cancelled. Each error is logged once."""
@@ -55,7 +46,7 @@ class TokenKeeper:
                     await self._keep()
                 except StrewError as error:
                     if str(error) != logged:
-                        _log.error("cannot save tokens or state, trying again", reason=str(error))
+                        _log.error("cannot save tokens, trying again", reason=str(error))
                     logged = str(error)
                 else:
                     kept, logged = found, ""
@@ -63,22 +54,19 @@ class TokenKeeper:
 
     def _look(self) -> object:
         """A value that changes whenever a file may have to be written."""
-        return list(map(_stamp, self._files)), self._protection.state, self._vault.stamp()
+        return list(map(_stamp, self._files)), self._vault.stamp()
 
     async def _keep(self) -> None:
-        """Bring the files of the tokens and of the state up to date. Raises StrewError if a file
-        cannot be written. The others are tried all the same."""
-        vault, gate, state = self._vault, self._gate, self._protection.state
+        """Bring the files up to date. Raises StrewError if one cannot be written. The other is
+        tried all the same."""
+        vault, gate = self._vault, self._gate
         live = [each.id for each in vault.records() if each.is_owners and not each.revoked_s]
-        vault.is_locked |= self._saves_state and state == "locked"
         try:
             await in_thread(vault.keep)
         finally:
             for record in map(vault.record, live):
                 if record is not None and record.revoked_s:
                     gate.end_streams(record.id)
-            if self._saves_state and state == self._protection.state:
-                keep_state(self._folder, state)  # on the loop, like every other writer of the file
 
 
 def _stamp(path: Path) -> tuple[int, ...]:

@@ -10,7 +10,6 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from functools import reduce
 from pathlib import Path
 
 from strew import clocks
@@ -23,7 +22,7 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.signed_records import SignedRecords
-from strew.security.trust.anchors import EVERY_NAME, Anchor, PublicKey
+from strew.security.trust.anchors import Anchor, PublicKey
 from strew.security.trust.keys import SigningKey, member_key
 from strew.security.trust.policy import Floor, Refusal, Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
@@ -61,6 +60,8 @@ class Trusting:
         """The own signing key, which a tracker gives to the trackers that join it."""
         self.records = records
         self.on_refusal: Callable[[str], None] = lambda kind: None
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when the trusted keys have changed."""
         self._configured = tuple(configured)
         self._file = file
         self._stamp = file.stamp() if file is not None else ()
@@ -88,7 +89,7 @@ class Trusting:
         self._tracker_origin_s = date_s - clocks.monotonic_s() if is_date else math.inf
 
     def expiry(self, publication: Publication, now_s: float) -> Refusal | None:
-        """Why a name has expired; None if it has not. Where every member may sign, a tracker could
+        """Why a name has expired; None if it has not. Where the fleet key may sign, a tracker could
         renew any name, so its clock counts too: a clock that is far ahead here does no harm."""
         if self.trust.trusts_members:
             now_s = min(now_s, self._tracker_origin_s + clocks.monotonic_s())
@@ -167,9 +168,9 @@ class Trusting:
         return [anchor for anchor in anchors if anchor.key.id not in self.trust.revoked]
 
     def adopt(self, publication: Publication) -> Publication:
-        """Sign a saved name that has no signature, if the signature of any member suffices.
-        All members make the same signature."""
-        if publication.signatures or self.trust.anchors:
+        """Sign a saved name that has no signature, if that of the fleet key suffices. All its
+        holders make the same signature."""
+        if publication.signatures or self.trust.is_chosen:
             return publication
         return self.signatory.sign(publication, publication.published_s)
 
@@ -192,38 +193,56 @@ class Trusting:
 
     # --- changes ---------------------------------------------------------------------------------
 
+    def require_key(self, settings: Settings) -> None:
+        """Raises ConfigurationError if these settings leave a process with a hand-made certificate
+        without a trusted key. No issuer gives it any."""
+        if settings.tls_cert and not (settings.trust or self._policy.anchors or self.trust.own):
+            raise ConfigurationError(
+                "a hand-made certificate needs a trusted key, and none is configured",
+                hint="give --trust KEY, or 'strew key trust KEY': 'strew serve' prints its own",
+            )
+
     def apply(self, settings: Settings) -> bool:
-        """Take over the setting `trust`, and return whether it has changed. Raises
-        ConfigurationError, and changes nothing, if profile strict would have no trusted key."""
+        """Take over the setting `trust`, and return whether it has changed. Raises as
+        `require_key`, and changes nothing then."""
         if settings.trust == self._configured:
             return False
-        _require_key(settings, (*settings.trust, *self._policy.anchors, *self.trust.own))
+        self.require_key(settings)
         self._configured = settings.trust
         self._apply(self._policy)
         return True
 
-    def distrust_members(self, tracker: PublicKey | None = None) -> None:
-        """Stop trusting the key that all members have, because the fleet is locked. A process that
-        has trusted all members trusts the key of the `tracker` instead; any other trusts it for the
-        records that take access away. It saves that in its trust file. Raises StrewError if it
-        cannot be saved."""
+    def set_member(self, member: PublicKey | None) -> None:
+        """Set the signing key that follows from the fleet key; None if no fleet key counts."""
+        if member != self.trust.member:
+            self.trust.member = member
+            self._apply(self._policy)
+            self.on_change()
+
+    def inherit(self, anchors: Sequence[Anchor], *, is_welcome: bool = False) -> None:
+        """Take the trusted keys of an issuer, its own first, and save them. Raises StrewError if
+        they hold only until the process ends.
+
+        After its welcome, a process takes them only while it has none, or trusts the fleet key,
+        which is worth as much as the authority. One with keys of its own choice takes only the
+        issuer's, and only for the records that take access away."""
         trust = self.trust
-        trust.distrust_members()
-        if tracker is None or tracker.id in trust.revoked:
+        if trust.is_chosen and not is_welcome:
+            names = [n for n in RECORD_NAMES if anchors and not self._has(anchors[0].key, n)]
+            anchors = [Anchor(anchors[0].key, f"{name}:*") for name in names]
+        elif trust.anchors and not (is_welcome or trust.trusts_members):
             return
-        lacking = [name for name in RECORD_NAMES if not trust.trusts(tracker.id, f"{name}:any")]
-        if not lacking:
+        if not (new := [anchor for anchor in anchors if anchor not in self._policy.anchors]):
             return
-        patterns = [f"{name}:*" for name in lacking] if trust.anchors else [EVERY_NAME]
-
-        def extended(policy: Policy) -> Policy:
-            return reduce(Policy.trusting, (Anchor(tracker, each) for each in patterns), policy)
-
-        self._apply(extended(self._policy))
+        self._apply(self._policy.inheriting(new))
+        self.on_change()
         if self._file is not None:
-            self._file.change(extended)
+            self._file.change(lambda policy: policy.inheriting(new))
 
-    async def watch(self, changed: Callable[[], None]) -> None:
+    def _has(self, key: PublicKey, name: str) -> bool:
+        return self.trust.trusts(key.id, f"{name}:any")
+
+    async def watch(self) -> None:
         """Load the trust file whenever it changes, until cancelled. A missing or invalid file
         changes nothing."""
         logged, file = "", self._file
@@ -248,12 +267,14 @@ class Trusting:
             _log.info(
                 "trust changed", anchors=len(self.trust.anchors), revoked=len(self.trust.revoked)
             )
-            changed()
+            self.on_change()
 
     def _apply(self, policy: Policy) -> None:
         self._policy = policy
         self._refused.clear()
-        self.trust.change((*self._configured, *policy.anchors), policy.revoked)
+        is_inherited = policy.is_inherited and not self._configured
+        anchors = *self._configured, *policy.anchors
+        self.trust.change(anchors, policy.revoked, is_inherited=is_inherited)
 
 
 _REMEDY = {
@@ -265,52 +286,44 @@ _REMEDY = {
 }
 
 
-def signatory_of(settings: Settings, key: FleetKey, publisher: SigningKey | None) -> Signatory:
-    """Build a signatory that signs with the key of `publisher` and, in profile lab, with that of
-    all members."""
-    keys = [publisher] if publisher is not None else []
-    if settings.profile == "lab":
-        keys.append(member_key(key))
-    return Signatory(keys, settings.name_life_s)
+def fleet_key_of(settings: Settings) -> FleetKey | None:
+    """The fleet key that the operator has set. Raises ConfigurationError if it is invalid."""
+    return FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None
+
+
+def _member_key_of(settings: Settings) -> SigningKey | None:
+    """The signing key of the fleet key. With hand-made certificates that key signs nothing."""
+    key = fleet_key_of(settings) if settings.tls_cert is None else None
+    return member_key(key) if key is not None else None
+
+
+def signatory_of(settings: Settings, publisher: SigningKey | None) -> Signatory:
+    """Build a signatory that signs with the key of `publisher`, and with the fleet key."""
+    keys = filter(None, (publisher, _member_key_of(settings)))
+    return Signatory(list(keys), settings.name_life_s)
 
 
 def trusting_of(
     settings: Settings,
-    key: FleetKey,
     *,
     publisher: SigningKey | None = None,
     records: SignedRecords | None = None,
 ) -> Trusting:
-    """Build the trust of a process whose own key is `publisher`. Raises ConfigurationError if the
-    trust file is invalid or, in profile strict, no key is trusted."""
+    """Build the trust of a process whose own key is `publisher`. It trusts the fleet key of the
+    settings, until `set_member` says what the authority names. Raises ConfigurationError if the
+    trust file is invalid."""
     if publisher is None and settings.sign_with is not None:
         publisher = read_signing_key(settings.sign_with)
     own = (publisher.public,) if publisher is not None else ()
-    is_lab = settings.profile == "lab"
-    # The member key follows from the fleet key, which is not to publish here with publish-token.
-    trusts_members = is_lab and not (settings.publish_token and own)
-    trust = Trust(
-        settings.trust, member=member_key(key).public if trusts_members else None, own=own
-    )
-    trusting = Trusting(
-        trust,
-        signatory_of(settings, key, publisher),
+    member = _member_key_of(settings)
+    return Trusting(
+        Trust(settings.trust, member=member.public if member is not None else None, own=own),
+        signatory_of(settings, publisher),
         configured=settings.trust,
         file=TrustFile(settings.data) if settings.data is not None else None,
         records=records,
         publisher=publisher,
     )
-    _require_key(settings, (*trust.anchors, *own))
-    return trusting
-
-
-def _require_key(settings: Settings, keys: Sequence[object]) -> None:
-    """Raises ConfigurationError if there are no trusted keys in profile strict."""
-    if settings.profile != "lab" and not keys:
-        raise ConfigurationError(
-            "profile strict needs a trusted key, and none is configured",
-            hint="give --trust KEY, or 'strew key trust KEY': 'strew serve' prints its own",
-        )
 
 
 def trust_nobody() -> Trusting:
@@ -320,7 +333,7 @@ def trust_nobody() -> Trusting:
 
 @contextmanager
 def open_trusting(
-    settings: Settings, key: FleetKey, folder: Path, *, publishes: bool = False
+    settings: Settings, folder: Path, *, publishes: bool = False
 ) -> Iterator[Trusting]:
     """The keys of a process that saves minimum versions and signatures in `folder`. With
     `publishes` it has its own key, created at its first start."""
@@ -329,6 +342,6 @@ def open_trusting(
         publisher = publisher_key(folder)
     records = SignedRecords(folder)
     try:
-        yield trusting_of(settings, key, publisher=publisher, records=records)
+        yield trusting_of(settings, publisher=publisher, records=records)
     finally:
         records.close()

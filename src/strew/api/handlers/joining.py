@@ -1,5 +1,4 @@
-"""Lets machines in: the fleet key for a join token, and certificates
-(strew.security.access.joining)."""
+"""Gives machines their certificates (strew.security.access.joining)."""
 
 from __future__ import annotations
 
@@ -17,30 +16,27 @@ from strew.api.server.gate import Gate, Handler, source_of
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, NotFoundError, ProtocolError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.budgets import Budgets
 from strew.security.access.joining import (
-    MEMBER_ID,
     ChallengeAnswer,
     ChallengeRequest,
     Challenges,
     EnrolAnswer,
     EnrolRequest,
-    JoinAnswer,
     JoinRequest,
     RenewAnswer,
     RenewRequest,
     Welcome,
     encrypt_welcome,
-    member_verifier,
     proves,
+    renewal_statement,
     statement_of,
 )
 from strew.security.access.tokens import Record
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.uses import TokenUse
-from strew.security.vault import Vault
+from strew.security.vault import ADMIN_FILE, Vault
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
@@ -67,34 +63,20 @@ _ANOTHER = "create another: 'strew token new --role join'"
 
 _log = Logger(__name__)
 _challenge_decoder = msgspec.json.Decoder(ChallengeRequest)
-_join_decoder = msgspec.json.Decoder(JoinRequest)
 _enrol_decoder = msgspec.json.Decoder(EnrolRequest)
 _renew_decoder = msgspec.json.Decoder(RenewRequest)
 
 
 class JoinHandlers:
-    """The handlers of a process that keeps tokens. While `issuer` gives one, it also enrols
-    machines, and takes the fleet key for that until `is_locked`. `is_elsewhere` tells whether a
-    node id is in use at another address than the source of a request."""
+    """The handlers of a process that keeps tokens. It enrols machines while it has an `issuer`."""
 
     def __init__(
-        self,
-        gate: Gate,
-        key: FleetKey,
-        vault: Vault,
-        anchors: Anchors = tuple,
-        issuer: Callable[[], Issuer | None] = lambda: None,
-        *,
-        is_locked: Callable[[], bool] = lambda: True,
-        is_elsewhere: Callable[[str, str, str], bool] = lambda node, source, reached: False,
+        self, gate: Gate, vault: Vault, anchors: Anchors, issuer: Callable[[], Issuer | None]
     ) -> None:
         self._gate = gate
-        self._key = key
         self._vault = vault
         self._anchors = anchors
         self._issuer = issuer
-        self._is_locked = is_locked
-        self._is_elsewhere = is_elsewhere
         self._challenges = Challenges(secrets.token_bytes(32))
         self._attempts = Budgets(JOINS_PER_MINUTE / 60, JOINS_PER_MINUTE)
 
@@ -102,7 +84,6 @@ class JoinHandlers:
         """The handlers, by their `op` in strew.security.access.routes."""
         return {
             "join-challenge": self._challenge,
-            "join": self._limited(self._join),
             "enrol": self._limited(self._enrol),
             "renew": self._renew,
             "fellows": _shares_nothing,  # strew.agent.trust.fellows replaces it
@@ -139,19 +120,10 @@ class JoinHandlers:
         body = await body_of(request, REQUEST_BYTES_MAX)
         joining = decoded(body, _challenge_decoder, "request to join")
         record = self._vault.record(joining.id)
-        if joining.id != MEMBER_ID and (record is None or record.role != "join"):
+        if record is None or not _lets_in(record):
             self._gate.count_wrong(request)
         challenge = self._challenges.make(joining, clocks.monotonic_s(), secrets.token_bytes(16))
         return json_response(ChallengeAnswer(challenge))
-
-    async def _join(self, request: web.Request) -> web.Response:
-        said = decoded(await body_of(request, REQUEST_BYTES_MAX), _join_decoder, "request to join")
-        record = self._token_of(said)
-        if record.tracker:
-            raise DeniedError(f"join token {record.id} is for a tracker", hint=_ANOTHER)
-        await self._use(request, record)
-        welcome = Welcome(self._key.text, self._anchors())
-        return json_response(JoinAnswer(encrypt_welcome(record.verifier, said, welcome)))
 
     async def _enrol(self, request: web.Request) -> web.Response:
         from strew.security.certificates.authority import applicant_in
@@ -160,38 +132,23 @@ class JoinHandlers:
         body = await body_of(request, REQUEST_BYTES_MAX)
         asked = decoded(body, _enrol_decoder, "request to enrol")
         said, machine = asked.join, asked.machine
-        if said.id == MEMBER_ID:
-            verifier = member_verifier(self._key)
-            self._check_member(verifier, asked)
-            applicant = applicant_in(machine.request.encode())
-            is_new = await in_thread(issuer.holders.get, machine.node) is None
-            reached = request.get_extra_info("sockname") or ("",)
-            if is_new and self._is_elsewhere(machine.node, source, reached[0]):
-                raise DeniedError(f"the node id {machine.node} is in use at another address")
-            holder = await in_thread(
-                issuer.member, applicant, machine.node, machine.zone, machine.token
-            )
+        record = self._token_of(said, machine.covered)
+        applicant, maker = applicant_in(machine.request.encode()), self._vault.maker_of(record)
+        holder = await in_thread(
+            issuer.newcomer, applicant, machine.node, machine.zone, record, maker
+        )
+        if record.is_owners:
+            holder = msgspec.structs.replace(holder, token_name=ADMIN_FILE)
         else:
-            record = self._token_of(said, machine.covered)
-            verifier, applicant = record.verifier, applicant_in(machine.request.encode())
-            maker = self._vault.maker_of(record)
-            holder = await in_thread(
-                issuer.newcomer, applicant, machine.node, machine.zone, record, maker
-            )
-            holder = msgspec.structs.replace(holder, use=await self._use(request, record, holder))
+            use = await self._use(request, issuer, record, holder)
+            holder = msgspec.structs.replace(holder, use=use)
         authority = issuer.authority
         certificate = await in_thread(issuer.enrol, holder, applicant, source)
         _require_same(issuer, authority)
         self._gate.note(request, "certificate", node=holder.node, zone=holder.zone, id=holder.token)
-        welcome = Welcome(
-            self._key.text,
-            self._anchors(),
-            issuer.pem.decode(),
-            certificate.decode(),
-            self._is_locked(),
-            authority.lineage_pem.decode(),
-        )
-        sealed = encrypt_welcome(verifier, said, welcome)
+        lineage = authority.lineage_pem.decode()
+        welcome = Welcome(issuer.pem.decode(), certificate.decode(), self._anchors(), lineage)
+        sealed = encrypt_welcome(record.verifier, said, welcome)
         return json_response(EnrolAnswer(sealed, authority.sign(statement_of(said, sealed))))
 
     async def _renew(self, request: web.Request) -> web.Response:
@@ -205,41 +162,32 @@ class JoinHandlers:
         _require_same(issuer, authority)
         if renewed != current:
             self._gate.note(request, "certificate", node=node)
-        lineage = authority.lineage_pem.decode()
-        return json_response(RenewAnswer(renewed.decode(), issuer.pem.decode(), lineage))
+        lineage, trust = authority.lineage_pem.decode(), self._anchors()
+        signature = authority.sign(renewal_statement(asked, trust))
+        answer = RenewAnswer(renewed.decode(), issuer.pem.decode(), signature, lineage, trust)
+        return json_response(answer)
 
-    def _token_of(self, said: JoinRequest, covered: bytes = b"") -> Record:
-        """The join token that a request proves. Raises DeniedError."""
+    def _token_of(self, said: JoinRequest, covered: bytes) -> Record:
+        """The token that a request proves. Raises DeniedError."""
         record = self._vault.record(said.id)
         verifier = record.verifier if record is not None else secrets.token_bytes(32)
         is_proved = proves(verifier, said, covered)
         if not (is_proved and record and self._challenges.take(said, clocks.monotonic_s())):
             raise DeniedError("unknown join token", hint=_ANOTHER)
-        if record.role != "join":
+        if not _lets_in(record):
             raise DeniedError(
                 f"{record.id} is no join token, but one to {record.role}", hint=_ANOTHER
             )
         return record
 
-    def _check_member(self, verifier: bytes, asked: EnrolRequest) -> None:
-        """Raises DeniedError unless the request proves the fleet key, and that is enough."""
-        is_proved = proves(verifier, asked.join, asked.machine.covered)
-        if not (is_proved and self._challenges.take(asked.join, clocks.monotonic_s())):
-            raise DeniedError("this process has another fleet key")
-        if self._is_locked():
-            raise DeniedError(
-                "this fleet is locked, so the fleet key earns no certificate",
-                hint="start this node with a join token: 'strew token new --role join'",
-            )
-
-    async def _use(self, request: web.Request, record: Record, holder: Holder | None = None) -> int:
+    async def _use(
+        self, request: web.Request, issuer: Issuer, record: Record, holder: Holder
+    ) -> int:
         """Take a use of a join token, and return its number. Raises DeniedError, with the reason,
         if the token has ended."""
-        issuer, source = self._issuer(), source_of(request)
+        source = source_of(request)
         use = TokenUse(record.id, record.joined, source, holder)
-        if issuer is None:
-            number = await in_thread(self._vault.use, record.id, source)
-        elif USE_TOKEN in request:
+        if USE_TOKEN in request:
             number = await request[USE_TOKEN](issuer, use)
         else:
             number = await in_thread(issuer.use_token, self._vault, use)
@@ -251,6 +199,12 @@ class JoinHandlers:
             self._gate.note(request, "join", id=record.id)
             _log.info("a node joined with a token", source=source, token=record.id)
         return number
+
+
+def _lets_in(record: Record) -> bool:
+    """Whether a machine can enrol with a token. Whoever can read `admin.token` could make a join
+    token, so it needs none."""
+    return record.role == "join" or (record.is_owners and not record.revoked_s)
 
 
 async def _shares_nothing(_request: web.Request) -> web.StreamResponse:

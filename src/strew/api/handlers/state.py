@@ -1,4 +1,4 @@
-"""Whether the fleet is encrypted or locked, and the authority that its clients verify."""
+"""The authority of the fleet: its certificate, its replacement, and certificates for tokens."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.formats.lifetimes import LifetimesReport
-from strew.api.formats.values import PEM, FleetKeyAnswer, StateReport, StateRequest
+from strew.api.formats.values import PEM, StateReport, StateRequest
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, shown_by
 from strew.api.server.responses import json_response
@@ -29,7 +29,7 @@ class States(Protocol):
         """The present state."""
 
     async def change(self, request: StateRequest) -> StateReport:
-        """Lock the fleet or replace its authority, unless that would shut something out."""
+        """End the fleet key or replace the authority, unless that would shut something out."""
 
     def authority(self) -> bytes:
         """The certificates by which a client can verify this process, in PEM."""
@@ -55,7 +55,6 @@ class StateHandlers:
             "set-state": self._change,
             "authority": self._authority,
             "certify-user": self._certify,
-            "fleet-key": self._fleet_key,
         }
 
     async def _state(self, _request: web.Request) -> web.Response:
@@ -64,38 +63,20 @@ class StateHandlers:
 
     async def _change(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)
-        before = self._states.report().state
         report = await self._states.change(decoded(body, _request_decoder, "request for a state"))
-        if report.state != before:
-            self._gate.note(request, "state", state=report.state, shut_out=len(report.shut_out))
         if report.is_replaced:
             self._gate.note(request, "authority", shut_out=len(report.shut_out))
         return json_response(report)
 
     async def _certify(self, request: web.Request) -> web.Response:
         """Issue a user's certificate for the caller's token. A command is a node while it
-        transfers, and so needs a certificate in a locked fleet."""
+        transfers, and so needs a certificate."""
         body, token = await body_of(request, REQUEST_BYTES_MAX), self._token_shown()
         if token is None:
-            raise UsageError("only a token earns a certificate, not the fleet key")
+            raise UsageError("only a token earns a certificate")
         certificate = await self._states.certify(token, body)
         self._gate.note(request, "certificate", node=token.id)
         return web.Response(body=certificate, content_type=PEM)
-
-    async def _fleet_key(self, request: web.Request) -> web.Response:
-        """Give a command the fleet key, which it needs as a node in every fleet. A command does not
-        know the role of its token, so one that gets no key is answered and not refused."""
-        token = self._token_shown()
-        if token is None or token.role != "publish":
-            reason = f"this token has role {token.role if token is not None else 'read'}"
-        elif not token.gets_key:
-            reason = f"token {token.id} was made without that right"
-        elif (sealed := self._gate.encrypted_key(request)) is None:
-            reason = "the request must be signed, and use TLS"
-        else:
-            self._gate.note(request, "fleet-key")
-            return json_response(FleetKeyAnswer(sealed))
-        return json_response(FleetKeyAnswer(reason=reason))
 
     def _token_shown(self) -> Record | None:
         vault = self._gate.guard.vault

@@ -1,10 +1,10 @@
-"""`strew lock`: locks a running fleet, or replaces its authority."""
+"""`strew lock`: ends the fleet key, or replaces the authority."""
 
 from typing import Annotated
 
 import msgspec
 
-from strew.api.formats.values import StateReport, StateRequest
+from strew.api.formats.values import StateRequest
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
@@ -15,23 +15,22 @@ from strew.errors import ConfigurationError
 
 app = command_app(
     "lock",
-    "Lock a running fleet, without a restart. This cannot be undone.\n\n"
-    "Afterwards each machine needs its own certificate, and can neither publish nor pass as "
-    "another. Commands on other machines, Prometheus and browsers need a token and TLS. It first "
-    "lists the machines, versions, tokens and clients of the last hour that would be shut out, and "
-    "refuses if there are any. Run it on the tracker's machine, or give an admin token with "
-    "--token.",
+    "End the fleet key of a running fleet, without a restart. This cannot be undone.\n\n"
+    "The machines that came with the key stay, and can be evicted one by one. New machines and "
+    "commands on other machines then need a token. It first lists the machines that would be shut "
+    "out, and refuses if there are any. In a fleet without a fleet key it changes nothing. Run it "
+    "on the tracker's machine, or give an admin token with --token.",
 )
 
 
 @app.default
 async def lock(
     *,
-    force: Annotated[bool, flag("--force", "Lock even if that shuts something out.")] = False,
+    force: Annotated[bool, flag("--force", "Go ahead even if that shuts a machine out.")] = False,
     dry_run: Annotated[bool, flag("--dry-run", "Only list what would be shut out.")] = False,
     new_authority: Annotated[
         bool,
-        flag("--new-authority", "In a locked fleet: replace the authority. Machines follow it."),
+        flag("--new-authority", "Replace the authority, also without a fleet key."),
     ] = False,
     where: TokenFlags = TokenFlags(),
     data: DataFlags = DataFlags(),
@@ -47,32 +46,29 @@ async def lock(
         out.event("shut-out", what=each.kind, name=each.name, host=each.host, reason=each.reason)
         at = f" at {each.host}" if each.host else ""
         out.line(one_line(f"{each.kind} {each.name}{at} {each.reason}"))
-    if new_authority:
-        _tell_of_authority(report, out, is_dry=dry_run)
-    elif report.state == "locked":
-        out.line("the fleet is locked")
-        out.note("to add a machine: strew token new --role join")
-    elif not dry_run:
-        raise ConfigurationError(
-            f"the fleet is not locked: {len(report.shut_out)} would be shut out",
-            hint="do what the list says, or give --force",
-        )
-    elif not report.shut_out:
-        out.line("a lock would shut out nothing")
-    out.result(state=report.state, shut_out=msgspec.to_builtins(report.shut_out))
-
-
-def _tell_of_authority(report: StateReport, out: Output, *, is_dry: bool) -> None:
-    """Print the result of --new-authority. Raises ConfigurationError if the authority should have
-    been replaced, and was not."""
     if report.is_replaced:
-        out.line("the fleet has a new authority; certificates of the old one expire in a minute")
-        out.note("machines that are off follow at their next start, and tokens stay valid")
-        out.note("make a new backup of the tracker: an earlier one has the old authority")
-    elif not is_dry:
+        _tell_of_replacement(out, is_asked=new_authority)
+    elif not (new_authority or report.key_counts):
+        out.line("the fleet is locked: no fleet key counts")
+    elif not dry_run:
+        what = "the authority is not replaced" if new_authority else "the fleet key still counts"
         raise ConfigurationError(
-            f"the authority is not replaced: {len(report.shut_out)} would be shut out",
+            f"{what}: {len(report.shut_out)} would be shut out",
             hint="do what the list says, or give --force",
         )
     elif not report.shut_out:
-        out.line("a new authority would shut out nothing")
+        out.line(f"{'a new authority' if new_authority else 'a lock'} would shut out nothing")
+        if report.key_counts:
+            out.note("except commands that have only the fleet key: give them tokens")
+    state = "encrypted" if report.key_counts else "locked"
+    out.result(state=state, shut_out=msgspec.to_builtins(report.shut_out))
+
+
+def _tell_of_replacement(out: Output, *, is_asked: bool) -> None:
+    if is_asked:
+        out.line("the fleet has a new authority; certificates of the old one expire in a minute")
+    else:
+        out.line("the fleet is locked: the fleet key no longer counts")
+        out.note("to add a machine: strew token new --role join")
+    out.note("machines that are off follow at their next start, and tokens stay valid")
+    out.note("make a new backup of the tracker: an earlier one has the old authority")

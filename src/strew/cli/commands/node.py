@@ -2,14 +2,15 @@
 
 from functools import partial
 
-from strew import clocks
 from strew.agent.data_folder import open_guard
 from strew.agent.roles.node import open_node
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.profile import require_valid_today
+from strew.agent.trust.hand_made import require_valid_today
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import fleet_start, joining_key
+from strew.cli.inputs.credentials import fleet_start
+from strew.cli.inputs.enrolment import join_as_node
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -34,13 +35,11 @@ from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import HAND_MADE, dashboard_lines, welcome_lines
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_loopback, record_address
-from strew.client.machine.key_lookup import serving_key
 from strew.client.machine.running_node import telling_settings
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import DiskError
 from strew.mirrors.service import Mirrors
-from strew.security.access.links import link_token
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
@@ -92,28 +91,25 @@ async def _run(source: SettingsSource, out: Output) -> int:
         if found.deleted_token:
             out.note(f"starting without the join token: {found.deleted_token!r} does not exist")
         # after the folder is locked and writable, because a join token can be used only once
-        if settings.join:
-            key = await retrying(partial(joining_key, found), fleet_start(settings, out))
-        else:
-            key = serving_key(settings)
+        await retrying(partial(join_as_node, settings), fleet_start(settings, out))
         reports = TransferReports(out)
         served = Mirrors(settings)
-        with open_trusting(settings, key, settings.data_folder) as trusting:
+        with open_trusting(settings, settings.data_folder) as trusting:
+            protection = Protection.of_member(settings, trusting)
             async with (
                 open_guard(settings) as guard,
                 open_node(
                     settings,
                     disk,
-                    key,
-                    trusting,
+                    protection,
                     guard,
                     seeds=settings.join,
                     on_transfer=reports.on_transfer,
-                    pages={**dashboard.handlers(key), **served.handlers()},
+                    pages={**dashboard.handlers(protection.keyring), **served.handlers()},
                 ) as agent,
                 served.running(agent),
                 source.reloading(agent, partial(_prepare_folder, disk, out)),
-                telling_settings(lambda: agent.settings, key, Address(*agent.address)),
+                telling_settings(lambda: agent.settings, Address(*agent.address)),
             ):
                 address = Address(*agent.address)
                 with stop_signal() as stopped:  # before anything is printed that others react to
@@ -124,8 +120,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                     out.note(welcome)
                     if not settings.join:
                         out.lines(welcome_lines(settings, address))
-                        token = link_token(key, clocks.unix_s())
-                        page = dashboard_lines(agent.protection, address, token)
+                        page = dashboard_lines(settings, address, agent.gate.dashboard_token())
                         out.lines(f"  {line}" for line in page)
                         if settings.tls_cert is not None:
                             out.note(HAND_MADE)

@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import shlex
 import signal
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew import clocks
 from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.custody import Custody, make_authority, require_secrets
+from strew.agent.trust.hand_made import require_valid_today
 from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.profile import require_valid_today
-from strew.agent.trust.trusting import Trusting, open_trusting
+from strew.agent.trust.protection import Protection
+from strew.agent.trust.trusting import Trusting, fleet_key_of, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import fleet_start, join_as_tracker
+from strew.cli.inputs.credentials import fleet_start
+from strew.cli.inputs.enrolment import join_as_tracker
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -54,19 +54,16 @@ from strew.cli.views.join_commands import (
     token_command,
     welcome_lines,
 )
-from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
-from strew.client.connection import connected_to
+from strew.cli.views.openness import PLAIN_PAYLOAD
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_local, is_loopback, record_address
-from strew.client.machine.key_lookup import KEY_FILE, serving_key
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
-from strew.errors import DatabaseAwayError, StrewError
-from strew.fleet_key import FleetKey
+from strew.errors import StrewError
 from strew.mirrors.coordination.roles import TRACKER
 from strew.mirrors.service import Mirrors
 from strew.net.sockets.hosts import first_host
-from strew.security.access.links import LINK_S, link_token, session_token
+from strew.security.access.links import SESSION
 from strew.security.certificates.holders import CertificateHolders
 from strew.security.key_files import PUBLISHER_FILE, publisher_key
 from strew.settings.config import AUTHORITY_FILE
@@ -81,7 +78,7 @@ app = command_app(
     "serve",
     "Run a fleet's tracker and origin, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
     "Listens on loopback only, unless --listen gives another address, such as 0.0.0.0:7300. The "
-    "first start generates the fleet key and stores it in the data folder.",
+    "first start makes the fleet's authority and signing key in the data folder.",
 )
 
 ASK_WITHIN_S = 2.0
@@ -120,14 +117,13 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
-        join = partial(join_as_tracker, dataclasses.replace(found, settings=settings))
-        await retrying(join, fleet_start(settings, out))
+        await retrying(partial(join_as_tracker, settings), fleet_start(settings, out))
         async with _database(settings) as database:
-            key = await in_thread(_shared_key, settings, database)
+            await in_thread(_share_secrets, settings, database)
             reports = TransferReports(out)
-            with open_trusting(settings, key, folder, publishes=True) as trusting:
+            with open_trusting(settings, folder, publishes=True) as trusting:
                 number, address = await _run(
-                    source, settings, disk, key, database, trusting, reports, out
+                    source, settings, disk, database, trusting, reports, out
                 )
     finally:
         await in_thread(disk.close)
@@ -142,7 +138,6 @@ async def _run(
     source: SettingsSource,
     settings: Settings,
     disk: DiskStore,
-    key: FleetKey,
     database: Database | None,
     trusting: Trusting,
     reports: TransferReports,
@@ -153,12 +148,12 @@ async def _run(
     host = first_host(settings.listen, ())
     served = Mirrors(settings, TRACKER)
     custody = await in_thread(_custody, settings, database)
-    issuer = custody.issuer
+    issuer, protection = custody.issuer, Protection.of_member(settings, trusting, custody.holding)
     async with (
         open_guard(settings, database, issuer.pins if issuer is not None else (b"",)) as guard,
         open_tracker(
             folder,
-            key,
+            protection.keyring,
             guard,
             trusting,
             database=database,
@@ -168,13 +163,12 @@ async def _run(
         open_tracker_process(
             settings,
             disk,
-            key,
-            trusting,
+            protection,
             tracker,
             custody,
             on_transfer=reports.on_transfer,
             pages={
-                **dashboard.handlers(key),
+                **dashboard.handlers(protection.keyring),
                 **served.handlers(),
             },
         ) as agent,
@@ -184,12 +178,12 @@ async def _run(
         address = Address(*agent.address)
         if database is not None and not tracker.state.last_version():
             _warn_of_names_left(settings, out)
-        await _warn_of_other_signers(settings, key, trusting, out)
+        await _warn_of_other_signers(agent, out)
         is_one_of_several = bool(settings.join) or database is not None
         agent.driver.keep("copies", partial(_keep_copies, agent, is_one_of_several))
         with stop_signal() as stopped:  # before anything is printed that others react to
             record_address(settings, address)
-            _print_welcome(settings, key, address, agent, trusting, out)
+            _print_welcome(settings, address, agent, out)
             async with supervised(f"tracker and origin at {address}"):
                 number = await stop_or_failure(stopped, agent)
         await hand_over(agent, out)
@@ -248,20 +242,20 @@ def _warn_of_names_left(settings: Settings, out: Output) -> None:
         )
 
 
-async def _warn_of_other_signers(
-    settings: Settings, key: FleetKey, trusting: Trusting, out: Output
-) -> None:
+async def _warn_of_other_signers(agent: TrackerProcess, out: Output) -> None:
     """Warn if a tracker of --join does not trust this one's signing key. Its nodes have their
     trusted keys from it, and so would refuse this tracker's versions once it is down."""
+    trust = agent.trusting.trust
+    if trust.trusts_members:  # trackers with the fleet key learn each other's keys
+        return
     with suppress(TimeoutError):
         async with asyncio.timeout(ASK_WITHIN_S):
-            for address in settings.join:
+            for address in agent.settings.join:
                 try:
-                    async with connected_to(settings, address, key) as client:
-                        report = await client.probe(ProbeRequest())
+                    report = await agent.clients.at(address).probe(ProbeRequest())
                 except StrewError:
                     continue
-                if report.signer and trusting.trust.own[0].id not in report.trusts:
+                if report.signer and trust.own[0].id not in report.trusts:
                     out.warn(
                         f"tracker {address} signs with another key: nodes that trust only that "
                         f"key refuse what is pushed here (let this tracker join with an empty "
@@ -281,49 +275,33 @@ def _custody(settings: Settings, database: Database | None) -> Custody:
     return Custody(settings, peer_id_in(folder), SharedHolders(folder, database), agree)
 
 
-def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
-    """The fleet key. Trackers on one database have the same one, and sign with the same key."""
+def _share_secrets(settings: Settings, database: Database | None) -> None:
+    """Check the secrets of the data folder. Trackers on one database have the same ones."""
     if database is None:
         require_secrets(settings)
-        return serving_key(settings)
+        return
     from strew.tracker.postgres.shared_files import share_keys
 
-    folder, signs = settings.data_folder, settings.sign_with is None
-
-    def make() -> FleetKey:
-        if signs:
-            publisher_key(folder)
-        return serving_key(msgspec.structs.replace(settings, join=()))
-
-    names = [KEY_FILE] * (settings.fleet_key is None) + [PUBLISHER_FILE] * signs
-    key = share_keys(database, folder, names, make)
-
-    def make_too() -> FleetKey:
-        make_authority(folder)
-        return key
-
+    folder, key = settings.data_folder, fleet_key_of(settings)
+    makers: dict[str, Callable[[], object]] = {}
+    if settings.sign_with is None:
+        makers[PUBLISHER_FILE] = partial(publisher_key, folder)
     if settings.tls_cert is None and settings.tls_issuer is None:
-        with suppress(DatabaseAwayError):  # a tracker that has its keys starts without it
-            share_keys(database, folder, [AUTHORITY_FILE], make_too)
-    return key
+        makers[AUTHORITY_FILE] = partial(make_authority, folder, key)
+    share_keys(database, folder, makers, key)
 
 
 def _print_welcome(
-    settings: Settings,
-    key: FleetKey,
-    address: Address,
-    agent: TrackerProcess,
-    trusting: Trusting,
-    out: Output,
+    settings: Settings, address: Address, agent: TrackerProcess, out: Output
 ) -> None:
-    """Print how to join and publish. Only the event has the fleet key, while that is enough."""
-    own = trusting.signatory.keys[0].text
-    needs_tokens = agent.protection.is_locked and settings.tls_cert is None
-    join = (
-        token_command(settings, address) if needs_tokens else join_command(key, address, trusting)
-    )
-    page = dashboard_lines(agent.protection, address, link_token(key, clocks.unix_s()))
-    session = session_token(key, clocks.unix_s(), LINK_S)
+    """Print how to join and publish."""
+    own = agent.trusting.signatory.keys[0].text
+    join = token_command(settings, address)
+    if settings.tls_cert is not None or (
+        settings.fleet_key is not None and agent.protection.key_counts
+    ):
+        join = join_command(address, agent.trusting)
+    page = dashboard_lines(settings, address, agent.gate.dashboard_token())
     out.event(
         "listening",
         host=address.host,
@@ -331,7 +309,7 @@ def _print_welcome(
         node=agent.identity.node,
         join=join,
         publisher=own,
-        dashboard=dashboard_address(agent.protection, address, session),
+        dashboard=dashboard_address(settings, address, agent.gate.dashboard_token(SESSION)),
     )
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
@@ -343,8 +321,8 @@ def _print_welcome(
     if settings.tls_cert is not None:
         out.note(HAND_MADE)
     out.line()
-    if not agent.protection.is_locked:
-        out.note("not locked: " + "; ".join(what_is_open(settings)))
+    if agent.protection.key_counts:
+        out.note("whoever has the fleet key can add machines and publish; 'strew lock' ends that")
     if settings.plain_payload:
         out.note("; ".join(PLAIN_PAYLOAD))
     if is_loopback(address):

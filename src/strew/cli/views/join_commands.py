@@ -3,11 +3,9 @@
 import os
 import shlex
 
-from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import TRACKER_PORT, Address
-from strew.fleet_key import FleetKey
 from strew.net.sockets.hosts import first_host
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.tokens import TokenRole
@@ -33,11 +31,11 @@ def welcome_lines(settings: Settings, address: Address) -> list[str]:
     ]
 
 
-def join_command(key: FleetKey, address: Address, trusting: Trusting) -> str:
-    """The command for scripts that joins through the process at `address`. It contains the fleet
-    key and the trusted publishers of this process."""
+def join_command(address: Address, trusting: Trusting) -> str:
+    """The command for scripts that joins through the process at `address`, for a machine that has
+    the fleet key or a hand-made certificate. It names the trusted publishers of this process."""
     trust = "".join(f" --trust {shlex.quote(str(key_id))}" for key_id in trusting.shared_anchors())
-    return f"STREW_FLEET_KEY={key.text} {_join(address)}{trust} {_FOLLOWING}"
+    return f"{_join(address)}{trust} {_FOLLOWING}"
 
 
 def join_by_token_command(token: str, address: Address) -> str:
@@ -57,23 +55,19 @@ def push_command(address: Address) -> str:
     return f"strew push PATH NAME:TAG --at {_word(reachable(address))}"
 
 
-def dashboard_address(protection: Protection, address: Address, token: str) -> str:
+def dashboard_address(settings: Settings, address: Address, token: str) -> str:
     """The URL of the dashboard of the process at `address`. The `token` stands behind the `#`,
-    which browsers do not send to servers; the page then sends it, so `http` is only for loopback.
-    A fleet that `strew lock` has locked refuses such a token, so its URL has none."""
-    if protection.is_locked and protection.negotiates:
-        return f"https://{reachable(address)}/"
-    scheme = "http" if is_loopback(address) and not protection.is_locked else "https"
+    which browsers do not send to servers; the page then sends it, so `http` is only for
+    loopback."""
+    scheme = "http" if is_loopback(address) and settings.tls_cert is None else "https"
     return f"{scheme}://{reachable(address)}/#token={token}"
 
 
-def dashboard_lines(protection: Protection, address: Address, token: str) -> list[str]:
+def dashboard_lines(settings: Settings, address: Address, token: str) -> list[str]:
     """The address of the dashboard, and what a person needs to open it."""
-    url = dashboard_address(protection, address, token)
+    url = dashboard_address(settings, address, token)
     lines = [f"dashboard: {url}"]
-    if "#" not in url:
-        lines.append("  sign in with a token from 'strew token new --role read'")
-    if not protection.negotiates:
+    if settings.tls_cert is not None:
         lines.append("  the browser needs a certificate from 'strew key issue NAME --user'")
     elif url.startswith("https"):
         lines.append("  a browser warns that it does not know the issuer of the certificate")

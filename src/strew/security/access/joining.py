@@ -1,14 +1,14 @@
-"""Gives the fleet key to a machine with a join token, over a connection that others may read.
+"""Gives a certificate to a machine with a join token, over a connection that it cannot verify yet.
 
     machine -> issuer   id, nonce
     issuer  -> machine  challenge
-    machine -> issuer   id, nonce, challenge, proof
-    issuer  -> machine  the fleet key, encrypted
+    machine -> issuer   id, nonce, challenge, proof, certificate request
+    issuer  -> machine  a welcome with the certificate, encrypted and signed
 
-    proof     = HMAC(verifier, "proof", id, nonce, challenge)
+    proof     = HMAC(verifier, "proof", id, nonce, challenge, certificate request)
     encrypted = AES-256-GCM under HMAC(verifier, "seal", id, nonce, challenge)
 
-Neither the token's secret nor the fleet key is sent in the clear. Both sides know the verifier, an
+The token's secret is never sent. Both sides know the verifier, an
 HMAC of the secret (strew.security.access.tokens): the issuer stores it, and the machine computes
 it. The secret has at least 128 random bits, so an eavesdropper cannot guess it. Another process
 cannot answer in the issuer's place, because it cannot encrypt. A recorded proof is useless, because
@@ -18,10 +18,8 @@ nonce may be fixed (NIST SP 800-38D, section 8).
 The issuer stores nothing between the two requests: a challenge contains its time and the issuer's
 MAC. So nobody can fill the issuer's memory with open challenges.
 
-An *enrolment* is the same exchange, with a certificate request that the proof covers, and with the
-certificate in the answer. Many machines may have one token, so the answer is also signed by the
-tracker's authority, which the token pins. A member shows the fleet key in place of a token. A
-*renewal* has no secret in it: the request is signed by the key of the earlier certificate.
+Many machines may have one token, so the answer is also signed by the authority, which the token
+pins. A *renewal* has no secret in it: the request is signed by the key of the earlier certificate.
 """
 
 from __future__ import annotations
@@ -35,7 +33,6 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from strew.errors import DeniedError
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import ZoneText
 
@@ -48,7 +45,7 @@ CHALLENGE_S = 30.0
 """How long a challenge is valid. Lower: joining over a slow link fails; higher: no benefit."""
 
 WELCOME_BYTES_MAX = 64 << 10
-"""The longest welcome. It has a fleet key, and trust anchors of some 60 bytes each."""
+"""The longest welcome. It has certificates, and trust anchors of some 60 bytes each."""
 
 TRUST_MAX = 256
 """Maximum number of trust anchors in a welcome."""
@@ -56,8 +53,8 @@ TRUST_MAX = 256
 TAKEN_MAX = 50_000
 """Challenges remembered after a right proof: more than a tracker answers within CHALLENGE_S."""
 
-MEMBER_ID = "0" * 16
-"""The id that stands for the fleet key in place of a token's id."""
+NOT_ENROLLED = "this certificate was not enrolled here"
+"""What an issuer says to a machine that it does not know."""
 
 COPY_HELD_S = 20.0
 """How long a tracker keeps the request of another one waiting for a change."""
@@ -70,6 +67,7 @@ TokenId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z", max_length=16)
 Pem = Annotated[str, msgspec.Meta(max_length=4096)]
 Lineage = Annotated[str, msgspec.Meta(max_length=16_384)]
 NodeId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z", max_length=32)]
+Anchors = Annotated[tuple[str, ...], msgspec.Meta(max_length=TRUST_MAX)]
 Signature = Annotated[bytes, msgspec.Meta(max_length=256)]
 Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 Challenge = Annotated[bytes, msgspec.Meta(min_length=CHALLENGE_BYTES, max_length=CHALLENGE_BYTES)]
@@ -89,7 +87,7 @@ class ChallengeAnswer(msgspec.Struct, frozen=True):
 
 
 class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of POST /api/v1/join."""
+    """The proof of a token."""
 
     id: TokenId
     nonce: Nonce
@@ -97,25 +95,17 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proof: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
-class JoinAnswer(msgspec.Struct, frozen=True):
-    """The response: an encrypted Welcome."""
-
-    sealed: Annotated[bytes, msgspec.Meta(max_length=WELCOME_BYTES_MAX)]
-
-
 class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a machine wants certified. `request` is PKCS #10 in PEM. `token` is the id of a join
-    token that a member has in its settings."""
+    """What a machine wants certified. `request` is PKCS #10 in PEM."""
 
     node: NodeId
     zone: ZoneText
     request: Pem
-    token: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16})?\Z", max_length=16)] = ""
 
     @property
     def covered(self) -> bytes:
         """These fields as the bytes that the proof covers."""
-        return f"{self.node} {self.zone} {self.token} {self.request}".encode()
+        return f"{self.node} {self.zone} {self.request}".encode()
 
 
 class EnrolRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -142,11 +132,14 @@ class RenewRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class RenewAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The response: the next certificate, or the same while it is young, with its authority and
-    that one's lineage (strew.security.certificates.authority)."""
+    that one's lineage (strew.security.certificates.authority). `trust` is as in a Welcome, and
+    `signature` is the authority's; see `renewal_statement`."""
 
     certificate: Pem
     authority: Pem
+    signature: Signature
     lineage: Lineage = ""
+    trust: Anchors = ()
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -180,14 +173,12 @@ class FellowAnswer(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a machine needs to join. `trust`: public keys of publishers, as text. An enrolment also
-    gives the certificates of the authority and of the machine, and says if the fleet is locked."""
+    """What a machine needs to join: the certificates of the authority and of the machine, and the
+    keys to `trust`, as text. The first of these is the issuer's own."""
 
-    fleet_key: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
-    trust: Annotated[tuple[str, ...], msgspec.Meta(max_length=TRUST_MAX)] = ()
-    authority: Pem = ""
-    certificate: Pem = ""
-    locked: bool = False
+    authority: Pem
+    certificate: Pem
+    trust: Anchors = ()
     lineage: Lineage = ""
 
     @property
@@ -233,33 +224,33 @@ class Challenges:
         return _mac(self._key, b"challenge", head, token_id.encode(), nonce)
 
 
-def member_verifier(key: FleetKey) -> bytes:
-    """What stands for a token's verifier if a member enrols with the fleet key."""
-    return key.proof(b"enrolment")
-
-
 def prove(
-    verifier: bytes, request: ChallengeRequest, challenge: bytes, covered: bytes = b""
+    verifier: bytes, request: ChallengeRequest, challenge: bytes, covered: bytes
 ) -> JoinRequest:
     """Make the second request. The proof also covers `covered`."""
     proof = _proof(verifier, request.id, request.nonce, challenge, covered)
     return JoinRequest(request.id, request.nonce, challenge, proof)
 
 
-def proves(verifier: bytes, request: JoinRequest, covered: bytes = b"") -> bool:
+def proves(verifier: bytes, request: JoinRequest, covered: bytes) -> bool:
     """Whether the sender has the token, in constant time."""
     expected = _proof(verifier, request.id, request.nonce, request.challenge, covered)
     return hmac.compare_digest(request.proof, expected)
 
 
 def _proof(verifier: bytes, token_id: str, nonce: bytes, challenge: bytes, covered: bytes) -> bytes:
-    more = (covered,) if covered else ()
-    return _mac(verifier, b"proof", token_id.encode(), nonce, challenge, *more)
+    return _mac(verifier, b"proof", token_id.encode(), nonce, challenge, covered)
 
 
 def statement_of(request: JoinRequest, sealed: bytes) -> bytes:
     """What the authority signs of its answer to one request."""
     return b"welcome" + request.nonce + request.challenge + sealed
+
+
+def renewal_statement(request: RenewRequest, trust: tuple[str, ...]) -> bytes:
+    """What the authority signs of its answer to a renewal. No two requests are alike, because their
+    signatures are random."""
+    return b"renewal" + msgspec.json.encode((request.request, trust))
 
 
 def encrypt_welcome(verifier: bytes, request: JoinRequest, welcome: Welcome) -> bytes:

@@ -34,8 +34,6 @@ from strew.security.certificates.authority import (
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.parsing import UNREADABLE
 from strew.security.certificates.uses import TokenUse
-from strew.security.trust.anchors import PublicKey
-from strew.security.trust.keys import SigningKey, verifies
 
 HOLDERS_AT_ONCE = 5000
 """Machines in one copy, about 1 MB. The next request brings the next ones."""
@@ -66,15 +64,15 @@ _copy_decoder = msgspec.json.Decoder(Copy)
 
 
 def request_copy(
-    node: str, key: bytes, cursor: Cursor, signing: SigningKey | None, use: TokenUse | None = None
+    node: str, key: bytes, cursor: Cursor, authority: Authority | None, use: TokenUse | None = None
 ) -> FellowRequest:
-    """Make the request of the tracker with this private key in PEM. With the `signing` key of its
-    versions, it also proves that it has that."""
+    """Make the request of the tracker with this private key in PEM. With an `authority`, it also
+    proves that it has the key of that."""
     nonce = secrets.token_bytes(NONCE_BYTES)
     wanted = msgspec.json.encode(use) if use is not None else b""
     asked = FellowRequest(node, request_of(key).decode(), nonce, cursor, b"", use=wanted)
     signature = _private(key).sign(_statement(asked), ec.ECDSA(hashes.SHA256()))
-    proof = signing.sign(_statement(asked)) if signing is not None else b""
+    proof = authority.sign(_statement(asked)) if authority is not None else b""
     return msgspec.structs.replace(asked, signature=signature, proof=proof)
 
 
@@ -90,9 +88,9 @@ def applicant_of(asked: FellowRequest) -> Applicant:
     return applicant
 
 
-def proves_signing_key(asked: FellowRequest, signer: PublicKey) -> bool:
-    """Whether the sender of a request has this signing key."""
-    return verifies(signer, asked.proof, _statement(asked))
+def proves_authority(asked: FellowRequest, authority: Authority) -> bool:
+    """Whether the sender of a request has the key of this authority."""
+    return is_signed_by(authority.certificate, _statement(asked), asked.proof)
 
 
 def encrypt_copy(

@@ -16,10 +16,10 @@ from strew import clocks
 from strew.errors import DeniedError, ProtocolError
 from strew.security.certificates.authority import (
     is_issued_by,
-    is_signed_by,
     new_key,
     pem_of,
     pin_of_authority,
+    signer_in,
     succeeds,
 )
 from strew.security.certificates.files import is_there, private_bytes
@@ -27,6 +27,7 @@ from strew.security.certificates.identity import Certified, is_due, is_valid
 from strew.security.certificates.own import files_in
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 from strew.security.certificates.pem import TlsBytes
+from strew.security.trust.anchors import PublicKey
 from strew.store.system.posix import as_disk_errors, write_whole
 from strew.store.system.private import make_private, make_private_folder
 
@@ -69,10 +70,19 @@ class HeldCertificate:
         """The lineage in PEM."""
         return b"".join(map(pem_of, self.lineage))
 
-    def is_endorsed(self, statement: bytes, signature: bytes) -> bool:
-        """Whether the authority, or one that it has replaced, has signed a statement."""
-        signers = (self.authority, *self.lineage) if self.authority is not None else ()
-        return any(is_signed_by(signer, statement, signature) for signer in signers)
+    @property
+    def signer(self) -> PublicKey | None:
+        """The signing key of the fleet key from which the authority follows, if it does."""
+        return signer_in(self.authority) if self.authority is not None else None
+
+    @property
+    def has_enrolled(self) -> bool:
+        """Whether the certificate is that of a machine which has joined, and not an issuer's."""
+        return self.certified is not None and self.certified.enrolment is not None
+
+    def is_of(self, authority: x509.Certificate) -> bool:
+        """Whether the authority is this one, or has replaced it."""
+        return self.authority is not None and succeeds(self.authority, self.lineage, authority)
 
     def is_replaced(self, pin: bytes) -> bool:
         """Whether the authority has replaced the one with this pin."""
@@ -117,9 +127,10 @@ class HeldCertificate:
                 self._stamp = None
             return certified
 
-    def take_renewed(self, chain: bytes, authority: bytes) -> None:
-        """`take` for an answer that anybody may have sent. Its authority counts only if it is the
-        known one or its successor, or has issued the present certificate."""
+    def require_known(self, chain: bytes, authority: bytes) -> x509.Certificate:
+        """Check the authority in an answer that anybody may have sent, and return it. Raises
+        ProtocolError unless it is the known one or its successor, or has issued the present
+        certificate."""
         try:
             root = x509.load_pem_x509_certificate(authority)
             lineage = x509.load_pem_x509_certificates(chain)[1:]
@@ -133,7 +144,7 @@ class HeldCertificate:
             is_known = any(succeeds(root, lineage, maker) for maker in makers)
         if not is_known:
             raise _foreign()
-        self.take(chain, authority)
+        return root
 
     def is_saved(self) -> bool:
         """Whether the files are as the memory is."""

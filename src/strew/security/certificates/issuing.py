@@ -1,16 +1,16 @@
 """Decides which certificates a tracker issues by itself, and for which node ids.
 
 A machine with a join token gets a digest of its public key as its id, so it cannot choose that of
-another. A running node with the fleet key keeps its id, and the first key that asks for an id holds
-it from then on. A machine that proves the key of a certificate gets it renewed, however long ago it
-expired, unless it was evicted or is ephemeral.
+another. A machine with the fleet key issues its own first certificate, and is listed when it shows
+that. A machine that proves the key of a certificate gets it renewed, however long ago it expired,
+unless it was evicted or is ephemeral.
 
-A lock or a revocation ends a credential, and keeps the machines that came with it before. No clock
-decides which those are. The record is dated after all of them (`end_of`). And a tracker that learns
-of a record which it had lost, as after a restored backup, evicts the machines that it has let in
-without knowing it (`let_in_unawares`).
+A revocation ends a token, and keeps the machines that came with it before. No clock decides which
+those are. The record is dated after all of them (`end_of`). And a tracker that learns of a record
+which it had lost, as after a restored backup, evicts the machines that it has let in without
+knowing it (`let_in_unawares`).
 
-The caller checks the token or the fleet key. All methods may block.
+The caller checks the token. All methods may block.
 """
 
 import threading
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from strew import clocks
 from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, UsageError
+from strew.security.access.joining import NOT_ENROLLED
 from strew.security.access.tokens import Record
 from strew.security.certificates.authority import (
     ISSUED_FOR_S,
@@ -33,6 +34,7 @@ from strew.security.certificates.authority import (
     pem_of,
     pin_of_authority,
     request_of,
+    signer_in,
 )
 from strew.security.certificates.eviction import Evictions
 from strew.security.certificates.holders import CertificateHolders, Holder
@@ -102,14 +104,16 @@ class Issuer:
         self, applicant: Applicant, node: str, zone: str, token: Record, maker: str = ""
     ) -> Holder:
         """What a machine with a join token would be enrolled as. It keeps its id if its key holds
-        that already. `maker` says who made the token. Raises DeniedError if this key was evicted,
+        that already. The token of `admin.token` lets in nodes and trackers. `maker` says who made
+        the token. Raises DeniedError if this key was evicted,
         or the token does not fit."""
-        if token.tracker and not applicant.is_tracker:
+        as_tracker = applicant.is_tracker if token.is_owners else token.tracker
+        if as_tracker and not applicant.is_tracker:
             raise DeniedError(
                 f"join token {token.id} is for a tracker",
                 hint="give it to 'strew serve'; for a node, make one without --tracker",
             )
-        if applicant.is_tracker and not token.tracker:
+        if applicant.is_tracker and not as_tracker:
             raise DeniedError(
                 f"join token {token.id} is for nodes",
                 hint="on a tracker's machine, run: strew token new --role join --tracker",
@@ -125,7 +129,7 @@ class Issuer:
         )
         if known is not None and known.is_same_enrolment(holder):
             return known
-        return replace(holder, is_tracker=token.tracker, is_ephemeral=token.ephemeral)
+        return replace(holder, is_tracker=as_tracker, is_ephemeral=token.ephemeral)
 
     def use_token(self, vault: Vault, use: TokenUse) -> int | None:
         """Give a machine the next use of its token, and list it. Returns the number of that use, or
@@ -148,15 +152,6 @@ class Issuer:
                 ):
                     self._note_let_in(holder, known)
             return number
-
-    def member(self, applicant: Applicant, node: str, zone: str, has: str) -> Holder:
-        """What a node with the fleet key would be enrolled as. Raises DeniedError if its id was
-        evicted."""
-        self._refuse_evicted(node)
-        key, known = digest_of(applicant.public), self.holders.get(node)
-        if known is not None and known.key == key:
-            return replace(known, zone=zone, has=has or known.has)
-        return Holder(node, key, zone, _now_ms(), has=has)
 
     def enrol(self, holder: Holder, applicant: Applicant, source: str) -> bytes:
         """The first certificate of a machine at the address `source`. Raises DeniedError if another
@@ -185,13 +180,7 @@ class Issuer:
         except UNREADABLE:
             raise UsageError("not a certificate in PEM") from None
         if not self.authority.issued(certificate):
-            if is_same and self.authority.predecessor_issued(certificate):
-                # only the list counts, as a thief of that authority can issue any certificate
-                listed = self.holders.get(certified_by(certificate).digits)
-                return self._by_key(listed, applicant, source)
-            if is_same and (stranger := self.holders.with_key(key)) is not None:
-                self.strayed.add(stranger.node)
-            raise _not_enrolled()
+            return self._renew_foreign(certificate, applicant, source, is_same=is_same)
         certified = certified_by(certificate)
         node, enrolment, zone = certified.digits, certified.enrolment, certified.zone or ""
         known = self.holders.get(node) if certified.is_node else None
@@ -212,19 +201,45 @@ class Issuer:
             use=certified.use,
             renewed_s=int(certificate.not_valid_before_utc.timestamp()),
         )
-        if known is not None and known.key == key:  # it may have enrolled again since
+        if self._has_issued_anew(holder, known):
+            self.holders.claim(holder, replaces=True)
+        elif known is not None and known.key == key:  # it may have enrolled again since
             holder = known
         if (holder.zone, holder.at_ms) == (zone, enrolment.at_ms) and not is_due(certificate, now):
             self._claim(holder, applicant, source)
             return node, current
         return node, self._next(holder, applicant, source)
 
+    def _has_issued_anew(self, holder: Holder, known: Holder | None) -> bool:
+        """Whether a listed machine has used the fleet key again, as after the loss of its own key,
+        or for another zone."""
+        is_newer = known is not None and not known.is_tracker and known.at_ms < holder.at_ms
+        return is_newer and not holder.token and signer_in(self.authority.certificate) is not None
+
+    def _renew_foreign(
+        self, certificate: x509.Certificate, applicant: Applicant, source: str, *, is_same: bool
+    ) -> tuple[str, bytes]:
+        """Renew the certificate of a replaced authority. Only the list counts, as whoever has the
+        key of that authority can issue any certificate."""
+        key = digest_of(applicant.public)
+        is_earlier = self.authority.predecessor_issued(certificate)
+        if is_same and (listed := self.holders.with_key(key)) is not None and not is_earlier:
+            self.strayed.add(listed.node)
+        if not (is_same and is_earlier):
+            raise _not_enrolled()
+        listed = self.holders.get(certified_by(certificate).digits)
+        return self._by_key(listed, applicant, source)
+
     def for_token(self, record: Record, request: bytes) -> bytes:
         """A user's certificate for the holder of a valid token, with the id of that token. Raises
         DeniedError if it was evicted, and UsageError."""
         self._refuse_evicted(record.id)
-        reads = tuple(record.scope.split(",")) if record.role == "read" and record.scope else ()
-        certified = Certified(record.id, reads, enrolment=Enrolment(0, record.id, record.id))
+        certified = Certified(
+            record.id,
+            tuple(record.scope.split(",")) if record.scope else (),
+            enrolment=Enrolment(0, record.id, record.id),
+            publishes=record.role in ("publish", "admin"),
+        )
         now = clocks.utc_now()
         left_s = record.expires_s - now.timestamp() if record.expires_s else ISSUED_FOR_S
         for_s = max(1.0, min(left_s, ISSUED_FOR_S))
@@ -280,13 +295,13 @@ class Issuer:
     # --- credentials that end --------------------------------------------------------------------
 
     def end_of(self, token: str) -> float:
-        """Note that this tracker ends a join token or, without an id, the fleet key. Returns a unix
+        """Note that this tracker ends a token. Returns a unix
         time that is after all enrolments with it, whatever the clock said at each of them."""
         if self._let_in is not None:
             self._let_in.pop(token, None)
         try:
             holders = self.holders.all()
-        except DatabaseAwayError:  # a lock must not wait for it
+        except DatabaseAwayError:  # a revocation must not wait for it
             holders = CertificateHolders.all(self.holders)
         times_ms = (holder.at_ms for holder in holders if holder.token == token)
         return max(clocks.unix_s(), max(times_ms, default=0) / 1000)
@@ -312,8 +327,21 @@ class Issuer:
             nodes -= lapsed
 
 
+def issue_by_key(
+    authority: Authority, holding: HeldCertificate, node: str, zone: str, hosts: Iterable[str]
+) -> None:
+    """Give a machine a certificate of the authority of its fleet key, in memory. Raises DiskError
+    if it has no key of its own yet and cannot save one."""
+    public = applicant_in(request_of(holding.key())).public
+    certified = Certified(node, zone=zone, enrolment=Enrolment(_now_ms(), node))
+    own = authority.certify(
+        certified, public, (NODE_HOST, *LOOPBACK_HOSTS, *hosts), clocks.utc_now()
+    )
+    holding.take(own, pem_of(authority.certificate))
+
+
 def _not_enrolled() -> NotFoundError:
-    return NotFoundError("this certificate was not enrolled here", hint=_AGAIN)
+    return NotFoundError(NOT_ENROLLED, hint=_AGAIN)
 
 
 def _too_late(node: str) -> DeniedError:

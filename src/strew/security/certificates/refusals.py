@@ -8,11 +8,8 @@ with anything.
 import re
 import ssl
 
-import msgspec
-
 from strew.content.reference import Address
-from strew.errors import ConfigurationError, DeniedError, PeerError, UnavailableError
-from strew.security.access.tokens import id_of, is_token, pin_of
+from strew.errors import DeniedError, PeerError, UnavailableError
 
 UNKNOWN_CA = "it does not know the CA of this certificate"
 
@@ -21,7 +18,7 @@ _ALERTS = {
     "ALERT_CERTIFICATE_EXPIRED": ("this certificate has expired", "renew it: strew key issue"),
     "ALERT_CERTIFICATE_REQUIRED": (
         "it requires a certificate",
-        "give --profile strict with --tls-ca, --tls-cert and --tls-key",
+        "give --tls-ca, --tls-cert and --tls-key",
     ),
     "ALERT_BAD_CERTIFICATE": ("it does not accept this certificate", "issue a new one"),
     "ALERT_UNSUPPORTED_CERTIFICATE": (
@@ -39,11 +36,9 @@ _ALERTS = {
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG")
 """Errors for data that is not a TLS record."""
 
-_NO_ISSUER = (19, 20)
-"""X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
-
-_SELF_SIGNED = 18
-"""X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT."""
+_NO_ISSUER = (18, 19, 20)
+"""X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT, X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and
+X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
 _WORDS = re.compile(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
 """OpenSSL's own words in the text of Python's errors."""
@@ -52,28 +47,6 @@ _NO_HANDSHAKE = (
     "perhaps the crypto policy or OPENSSL_CONF of one machine leaves out P-256, or something on "
     "the way changes the traffic"
 )
-
-NEEDS_TOKEN = (
-    "give a command --token, and a node a join token, from 'strew token new'; with hand-made "
-    "certificates give --profile strict with --tls-ca, --tls-cert and --tls-key"
-)
-
-_ONLY_TLS_BODY = msgspec.json.encode(
-    {
-        "type": f"urn:strew:{DeniedError.code}",
-        "title": "Forbidden",
-        "status": 403,
-        "detail": "this fleet uses profile strict: TLS 1.3 with client certificates only",
-        "code": DeniedError.code,
-        "hint": "give --profile strict with --tls-ca, --tls-cert and --tls-key",
-    }
-)
-
-ONLY_TLS = (
-    b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/problem+json\r\n"
-    b"Content-Length: %d\r\nConnection: close\r\n\r\n%b" % (len(_ONLY_TLS_BODY), _ONLY_TLS_BODY)
-)
-"""What a process with a hand-made certificate answers to plain HTTP (RFC 9457)."""
 
 
 def refusal(error: BaseException, whence: str) -> PeerError | None:
@@ -100,17 +73,9 @@ def _words_in(text: str) -> str:
 
 
 def is_of_unknown_authority(error: BaseException | None) -> bool:
-    """Whether the peer has shown the certificate of an authority that is not known here, as the
-    processes of a locked fleet do."""
+    """Whether the peer has shown the certificate of an authority that is not known here."""
     error = getattr(error, "certificate_error", error)
     return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _NO_ISSUER
-
-
-def is_of_another_key(error: BaseException | None) -> bool:
-    """Whether the peer has shown an unknown certificate that is self-signed, as those are that
-    follow from another fleet key."""
-    error = getattr(error, "certificate_error", error)
-    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _SELF_SIGNED
 
 
 def is_plain_answer(error: BaseException) -> bool:
@@ -118,29 +83,11 @@ def is_plain_answer(error: BaseException) -> bool:
     return any(part in str(getattr(error, "os_error", error)) for part in _PLAIN)
 
 
-def not_certified(whence: str) -> DeniedError:
-    """The error of a caller that has only the fleet key of a locked fleet."""
-    return DeniedError(
-        f"{whence} is locked (profile strict): the fleet key is not enough", hint=NEEDS_TOKEN
-    )
-
-
 def not_pinned(address: Address) -> DeniedError:
     """The error of a machine whose join token pins another process than the one that answered."""
     return DeniedError(
         f"{address} is not the tracker that made this join token",
         hint="use the --join address that 'strew token new' printed",
-    )
-
-
-def without_pin(error: DeniedError, token: str, whence: str) -> DeniedError:
-    """The refusal of a locked fleet, with its real cause if that is a token without a pin."""
-    if error.hint != NEEDS_TOKEN or not is_token(token) or pin_of(token):
-        return error
-    return DeniedError(
-        f"{whence} is locked, and token {id_of(token)} cannot verify it: the token was made "
-        "without a pin, as in a fleet with hand-made certificates, or its end is mistyped",
-        hint="make a new one with 'strew token new', or give --tls-ca, --tls-cert and --tls-key",
     )
 
 
@@ -166,12 +113,3 @@ def _from_alert(text: str, whence: str) -> PeerError:
         )
     hint = _NO_HANDSHAKE if "HANDSHAKE_FAILURE" in text or "SIGNATURE" in text else "try again"
     return UnavailableError(f"{whence}: TLS failed: {_words_in(text)}", hint=hint)
-
-
-def lacks_certificate(setting: str = "tls-ca") -> ConfigurationError:
-    """The error of a process in profile strict that has no certificate of either kind."""
-    return ConfigurationError(
-        f"profile strict needs --{setting}",
-        hint="'strew key ca' and 'strew key issue' make the three files; instead of them a node "
-        "can use a join token, and a command --token",
-    )

@@ -3,8 +3,9 @@
 The operator configures *anchors*: public keys, each for the names that match a pattern. A
 publication is trusted if it has a valid signature by a key that is trusted for its name, and is not
 older than the last accepted version of that name (the *floor*), because replaying an old record is
-as harmful as forging one. Without anchors, the member key is trusted instead: it is derived from
-the fleet key, so a small fleet needs no configuration. A revoked key is never trusted.
+as harmful as forging one. A machine that is given no anchors inherits those of an issuer, and also
+trusts the *member key*, which follows from a fleet key while that counts. A revoked key is never
+trusted.
 
 Floors are kept per key, and apply only while that key is trusted. A stolen key may have signed a
 version near the end of the number range; after it is revoked, the publisher's next version is
@@ -71,7 +72,7 @@ class Trust:
         own: Iterable[PublicKey] = (),
         revoked: Collection[KeyId] = (),
     ) -> None:
-        self._member = member
+        self.member = member
         self.own = tuple(own)
         self._floors: dict[str, dict[KeyId, tuple[int, ArtifactId]]] = {}
         self._checked: BoundedMap[bytes, bool] = BoundedMap(CHECKED_MAX)
@@ -79,22 +80,22 @@ class Trust:
         self.revoked: frozenset[KeyId] = frozenset()
         self.change(anchors, revoked)
 
-    def change(self, anchors: Iterable[Anchor], revoked: Collection[KeyId]) -> None:
-        """Set the anchors and revoked keys."""
+    def change(
+        self, anchors: Iterable[Anchor], revoked: Collection[KeyId], *, is_inherited: bool = False
+    ) -> None:
+        """Set the anchors and revoked keys. Anchors that are not inherited replace the member
+        key."""
         self.anchors = tuple(anchors)
+        self.is_chosen = bool(self.anchors) and not is_inherited
+        """Whether the operator has named the trusted keys."""
         self.revoked = frozenset(revoked)
         trusted = [*self.anchors, *map(Anchor, self.own)]
-        if not self.anchors and self._member is not None:
-            trusted.append(Anchor(self._member))
+        if not self.is_chosen and self.member is not None:
+            trusted.append(Anchor(self.member))
         self._by_id: dict[str, list[Anchor]] = {}
         for anchor in trusted:
             if anchor.key.id not in self.revoked:
                 self._by_id.setdefault(anchor.key.id, []).append(anchor)
-
-    def distrust_members(self) -> None:
-        """Stop trusting the signing key that follows from the fleet key."""
-        self._member = None
-        self.change(self.anchors, self.revoked)
 
     # --- decisions -------------------------------------------------------------------------------
 
@@ -135,7 +136,7 @@ class Trust:
     @property
     def trusts_members(self) -> bool:
         """Whether every holder of the fleet key may sign names."""
-        return self._member is not None and not self.anchors
+        return self.member is not None and not self.is_chosen
 
     @property
     def key_ids(self) -> tuple[KeyId, ...]:

@@ -8,7 +8,7 @@ while the database is away, and the folder can go on alone.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -28,8 +28,7 @@ from strew.security.certificates.holders import (
     Holder,
     holder_decoder,
 )
-from strew.security.fleet_state import STATE_FILE, TOKENS_FILE
-from strew.security.vault import Vault, parse_saved
+from strew.security.vault import TOKENS_FILE, Vault, parse_saved
 from strew.settings.config import AUTHORITY_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
@@ -74,16 +73,6 @@ def store_file(cursor: Cursor, name: str, content: bytes) -> None:
     )
 
 
-def is_locked(cursor: Cursor) -> bool:
-    """Whether the fleet of the database is locked."""
-    return stored_file(cursor, STATE_FILE) is not None
-
-
-def store_lock(cursor: Cursor) -> None:
-    """Record that the fleet is locked, so that a new tracker is locked from its start."""
-    store_file(cursor, STATE_FILE, b"locked")
-
-
 @contextmanager
 def changing_files(database: Database) -> Iterator[Cursor]:
     """A transaction in which no other tracker changes the shared files."""
@@ -93,31 +82,38 @@ def changing_files(database: Database) -> Iterator[Cursor]:
 
 
 def share_keys(
-    database: Database, folder: Path, names: Sequence[str], make: Callable[[], FleetKey]
-) -> FleetKey:
-    """The fleet key, after the key files `names` in `folder` are those of all trackers. `make`
-    makes the files that are missing. Raises ConfigurationError if the database belongs to another
-    fleet, or a file differs; DatabaseAwayError at the first start."""
+    database: Database,
+    folder: Path,
+    makers: Mapping[str, Callable[[], object]],
+    key: FleetKey | None,
+) -> None:
+    """Make the key files in `folder` those of all trackers. `makers` make each file by its name if
+    it is missing. `key` is the operator's. Raises ConfigurationError if the database belongs to
+    another fleet, or a file differs; DatabaseAwayError at the first start."""
     try:
         with changing_files(database) as cursor:
-            for name in names:
+            if key is not None:
+                _require_key(cursor, key)
+            for name, make in makers.items():
                 _adopt(folder / name, stored_file(cursor, name))
-            key = make()
-            known = stored_file(cursor, FLEET)
-            if known is not None and known.decode() != key.fingerprint():
-                raise ConfigurationError(
-                    "the database belongs to a fleet with another key",
-                    hint="give the --fleet-key of that fleet, or another database",
-                )
-            store_file(cursor, FLEET, key.fingerprint().encode())
-            for name in names:
+                make()
                 store_file(cursor, name, (folder / name).read_bytes())
-            return key
     except DatabaseAwayError as error:
-        if all((folder / name).exists() for name in names):
-            return make()
+        if all((folder / name).exists() for name in makers):
+            return
         hint = error.hint.replace(RUNNING, "the first start needs it, start again once it answers")
         raise DatabaseAwayError(error.message, hint=hint) from None
+
+
+def _require_key(cursor: Cursor, key: FleetKey) -> None:
+    """Keep a tracker with another fleet key from replacing that of the database."""
+    mark = key.fingerprint().encode()
+    if stored_file(cursor, FLEET) not in (None, mark):
+        raise ConfigurationError(
+            "the database belongs to a fleet with another key",
+            hint="give the --fleet-key of that fleet, or another database",
+        )
+    store_file(cursor, FLEET, mark)
 
 
 def agree_on_authority(database: Database, folder: Path, own: Authority) -> Authority:
@@ -130,7 +126,7 @@ def agree_on_authority(database: Database, folder: Path, own: Authority) -> Auth
     with changing_files(database) as cursor:
         if (content := stored_file(cursor, AUTHORITY_FILE)) is not None:
             shared = Authority.parse(content, content, path, path)
-            if not own.succeeds(shared.certificate):
+            if shared.succeeds(own.certificate) or not own.succeeds(shared.certificate):
                 return shared
         store_file(cursor, AUTHORITY_FILE, own.file_content)
     return own
@@ -171,8 +167,8 @@ class SharedVault(Vault):
         super().__init__(folder)
         self._database = database
         self._ended: list[str] = []
-        self._stored: tuple[tuple[Record, ...], bool] | None = None
-        """The tokens that the database had when it last answered, and whether it had the lock."""
+        self._stored: tuple[Record, ...] | None = None
+        """The tokens that the database had when it last answered."""
         try:
             self.refresh()
         except DatabaseAwayError as error:
@@ -192,21 +188,15 @@ class SharedVault(Vault):
         return ended
 
     def stamp(self) -> object:
-        return super().stamp(), self.is_locked, self._stored
+        return super().stamp(), self._stored
 
     def keep(self) -> None:
         try:
-            if (tuple(self.records()), self.is_locked) != self._stored:
+            if tuple(self.records()) != self._stored:
                 with self._changing():
                     pass
         finally:
             super().keep()
-
-    def lock(self) -> None:
-        with changing_files(self._database) as cursor:
-            store_lock(cursor)
-            notify(cursor, TOKENS)
-        super().lock()
 
     def _save_change(self) -> None:
         with suppress(DiskError):  # `keep` tries again, and reports it
@@ -216,13 +206,11 @@ class SharedVault(Vault):
         """Take over the tokens of the database. Returns whether it has lost something: it was a
         replica that was behind."""
         content = stored_file(cursor, TOKENS_FILE)
-        has_lock = is_locked(cursor)
-        self.is_locked |= has_lock
         if not content:
             self._stored = None
             return False
         in_database = parse_saved(content, "the database's list of tokens").tokens
-        self._stored = in_database, has_lock
+        self._stored = in_database
         known = {record.id: record for record in self._tokens.records()}
         records = tuple(token.merged(known.get(token.id)) for token in in_database)
         self._ended += [
@@ -237,12 +225,10 @@ class SharedVault(Vault):
             with super()._changing():
                 self._take(cursor)
                 yield
-            saved, has_lock = self._saved(), self.is_locked
+            saved = self._saved()
             store_file(cursor, TOKENS_FILE, msgspec.json.encode(saved))
-            if has_lock:
-                store_lock(cursor)
             notify(cursor, TOKENS)
-        self._stored = saved.tokens, has_lock
+        self._stored = saved.tokens
 
 
 def _was_revoked(known: dict[str, Record], record: Record) -> bool:

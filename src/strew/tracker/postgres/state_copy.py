@@ -6,19 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from strew.errors import ConfigurationError
-from strew.fleet_key import FleetKey
-from strew.security.fleet_state import TOKENS_FILE
-from strew.security.vault import parse_saved
-from strew.settings.config import FLEET_KEY_FILE
+from strew.security.vault import TOKENS_FILE, parse_saved
+from strew.settings.config import AUTHORITY_FILE
 from strew.settings.setting import parse_database
 from strew.telemetry.recording import Recording, decode_recording, encode_recording
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import (
-    FLEET,
     changing_files,
-    is_locked,
     store_file,
-    store_lock,
     stored_file,
     write_audit,
     write_recording,
@@ -51,27 +46,16 @@ class DatabaseLocation:
         """Store the small files in the database. Raises ConfigurationError if a tracker of another
         fleet has used the database."""
         with changing_files(self._database) as cursor:
-            key = files.get(FLEET_KEY_FILE)
-            if key is not None:
-                mark = FleetKey.parse(key.decode().strip()).fingerprint().encode()
-                if stored_file(cursor, FLEET) not in (None, mark):
-                    raise ConfigurationError(
-                        "the database belongs to a fleet with another key",
-                        hint="copy to a new database",
-                    )
-                store_file(cursor, FLEET, mark)
+            own = files.get(AUTHORITY_FILE)
+            if own is not None and stored_file(cursor, AUTHORITY_FILE) not in (None, own):
+                raise ConfigurationError(
+                    "the database belongs to a fleet with another authority",
+                    hint="copy to a new database",
+                )
             for name, content in files.items():
                 if name == TOKENS_FILE:
                     parse_saved(content, name)  # damaged tokens would stop all trackers
                 store_file(cursor, name, content)
-
-    def is_locked(self) -> bool:
-        with self._database.transaction() as cursor:
-            return is_locked(cursor)
-
-    def lock(self) -> None:
-        with changing_files(self._database) as cursor:
-            store_lock(cursor)
 
     def recordings(self) -> Iterator[Recording]:
         with self._database.transaction() as cursor:
