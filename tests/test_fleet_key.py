@@ -3,8 +3,7 @@
 import pytest
 
 from strew.errors import ConfigurationError
-from strew.fleet_key import FleetKey, Role, bearer_of
-from tests.discovery.announce.makers import artifact_id
+from strew.fleet_key import FleetKey, bearer_of
 
 KEY = FleetKey(bytes(range(32)))
 OTHER = FleetKey(bytes(32))
@@ -42,37 +41,8 @@ def test_parts_of_a_proof_do_not_run_together() -> None:
     assert len(proofs) == 5
 
 
-def test_a_proof_holds_only_for_what_it_proves() -> None:
-    proof = KEY.proof(b"hello", b"nonce")
-    assert KEY.proves(proof, b"hello", b"nonce")
-    assert not KEY.proves(proof, b"hello", b"other")
-    assert not OTHER.proves(proof, b"hello", b"nonce")
-    assert not KEY.proves(b"", b"hello", b"nonce")
-
-
-def test_each_token_has_its_role() -> None:
-    assert KEY.role_of(KEY.viewer_token()) is Role.READ
-    assert KEY.role_of(KEY.node_token()) is Role.NODE
-    assert KEY.role_of(KEY.publish_token()) is Role.PUBLISH
-
-
-@pytest.mark.parametrize("token", ["", "n.", "é", "\ud800", "n." + "0" * 64, "x" * 10_000])
-def test_other_texts_have_none(token: str) -> None:
-    assert KEY.role_of(token) is None
-    assert not KEY.reads(token, artifact_id("app"))
-
-
-def test_another_fleet_has_other_tokens() -> None:
-    assert KEY.role_of(OTHER.node_token()) is None
+def test_another_key_has_another_fingerprint() -> None:
     assert KEY.fingerprint() != OTHER.fingerprint()
-
-
-def test_a_read_token_opens_one_artifact() -> None:
-    token = KEY.read_token(artifact_id("app"))
-    assert KEY.reads(token, artifact_id("app"))
-    assert not KEY.reads(token, artifact_id("other"))
-    assert KEY.role_of(token) is None
-    assert KEY.reads(KEY.node_token(), artifact_id("app"))
 
 
 def test_bearer_tokens_are_read_from_the_header() -> None:

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
-from tests.support.node_settings import KEY
+from tests.support.keyrings import keyring_of
 
 FILES = assets()
 OWN = {path: asset for path, asset in FILES.items() if not path.startswith("vendor/")}
@@ -24,9 +24,9 @@ IMPORT = re.compile(r"""(?:^|\s)(?:import|export)\b[^"'`;]*?from\s*["']([^"']+)[
 @asynccontextmanager
 async def served() -> AsyncIterator[tuple[aiohttp.ClientSession, str]]:
     """The files behind a gate, as in any process, and a way to ask for them."""
-    gate = Gate(KEY, RequestMetrics(CollectorRegistry()))
+    gate = Gate(keyring_of(), RequestMetrics(CollectorRegistry()))
     app = web.Application(middlewares=[gate.strangers])
-    app.add_routes(gate.routes(handlers(KEY)))
+    app.add_routes(gate.routes(handlers(keyring_of())))
     runner = web.AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)

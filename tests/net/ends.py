@@ -26,8 +26,8 @@ from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.certificates.credentials import TlsCredentials
 from strew.security.certificates.keyring import Keyring
 from tests.security.certificates.issued import Issuer
+from tests.support.keyrings import KEY, keyring_of
 
-KEY = FleetKey(bytes(range(32)))
 OTHER_KEY = FleetKey(bytes(32))
 LOW = PeerId("1" * 32)
 HIGH = PeerId("9" * 32)
@@ -172,7 +172,8 @@ PAYLOAD_LOOPS = 0
 
 
 class Station:
-    """A port that listens, and the owner of its links."""
+    """A port that listens, and the owner of its links. Without hand-made `credentials` it has a
+    certificate of the fleet of `key`, and takes plain payload."""
 
     def __init__(
         self,
@@ -188,10 +189,10 @@ class Station:
         clock = asyncio.get_running_loop().time
         self.owner = Owner()
         self.buckets = RateBuckets.limited(up, down, clock)
-        identity = identity or Identity(name, "rack")
-        security = credentials.keyring if credentials else keyring
+        identity = identity or Identity(name, "rack", takes_plain_payload=credentials is None)
+        keyring = credentials.keyring if credentials else keyring or keyring_of(name, of=key)
         loops = Threads(0 if up or down else PAYLOAD_LOOPS)
-        self.port = Port(identity, key, self.owner, self.buckets, security, loops)
+        self.port = Port(identity, self.owner, self.buckets, keyring, loops)
 
     async def listen(self, http: Callable[[], asyncio.Protocol] = asyncio.Protocol) -> Station:
         await self.port.listen("127.0.0.1", 0, http)
@@ -211,10 +212,18 @@ class Station:
         return link
 
 
+async def connect(
+    station: Station, keyring: Keyring | None = None
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """A TLS connection to a station, by default with the certificate of LOW."""
+    context = (keyring or keyring_of(LOW)).client
+    return await asyncio.open_connection("127.0.0.1", station.port.port, ssl=context)
+
+
 async def two_linked(
     issuer: Issuer | None = None, **settings: float | None
 ) -> tuple[Station, Station]:
-    """LOW has dialled HIGH, over TLS if there is an `issuer`; the settings are LOW's."""
+    """LOW has dialled HIGH; the settings are LOW's. With an `issuer`, chunks are encrypted."""
     one, other = (issuer and issuer.named(name) for name in (LOW, HIGH))
     low = await Station(LOW, credentials=one, **settings).listen()  # type: ignore[arg-type]
     high = await Station(HIGH, credentials=other).listen()

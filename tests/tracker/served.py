@@ -6,26 +6,75 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import aiohttp
 from aiohttp import web
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
+from strew.api.server.gate import Guard
 from strew.api.server.server import HealthHandlers, application, tell_protocol
 from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
-from strew.discovery.announce.protocol import Holding
+from strew.discovery.announce.protocol import Announce, Handout, Holding
 from strew.fleet_key import FleetKey
+from strew.net.ports.clients import CLIENTS_TRACKER_MAX, ClientConnections
+from strew.protocol.messages import PeerId
+from strew.security.access.tokens import ID_BYTES, SECRET_BYTES, Tokens
+from strew.security.certificates.keyring import Keyring
+from strew.security.vault import Vault
+from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.tracker.service import NameKeys, Tracker
 from strew.tracker.state.clock import SteadyClock
 from strew.tracker.state.state import MemoryState, StateStore
-from tests.discovery.announce.makers import announce
+from tests.discovery.announce.makers import announce, peer_id
+from tests.net.ends import Station
+from tests.support.keyrings import keyring_of
 
-KEY = FleetKey(bytes(range(32)))
 OTHER_KEY = FleetKey(bytes(32))
+
+TRACKER = "f0" * 16
+"""The node id in the certificate of what `listening` serves."""
+
+_TOKENS = Tokens()
+READER = _TOKENS.make("read", 0.0, bytes(ID_BYTES + SECRET_BYTES), life_s=0.0)[1]
+"""A read token of the tracker that is `served`, for requests without TLS."""
+
+
+def tracker_keyring() -> Keyring:
+    return keyring_of(TRACKER, is_issuer=True)
+
+
+def session_of(keyring: Keyring | None = None) -> aiohttp.ClientSession:
+    """A session that shows a certificate over TLS: by default one that may publish, and may speak
+    for the node with the number 1."""
+    context = (keyring or keyring_of(peer_id(1), is_issuer=True)).client
+    return aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context))
+
+
+class AnyMember(NodeClient):
+    """Publishes, and speaks for each node with the certificate of that node."""
+
+    def __init__(self, session: aiohttp.ClientSession, address: Address) -> None:
+        super().__init__(session, address, tls=Negotiator(keyring_of()))
+        self._nodes: dict[str, NodeClient] = {}
+
+    def of(self, node: str) -> NodeClient:
+        """The client of a node."""
+        if node not in self._nodes:
+            tls = Negotiator(keyring_of(node))
+            self._nodes[node] = NodeClient(self._session, self.address, tls=tls)
+        return self._nodes[node]
+
+    async def announce(self, announce: Announce) -> Handout:
+        return await self.of(announce.node).announce(announce)
+
+    async def telemetry(self, telemetry: Telemetry) -> TelemetryWanted:
+        return await self.of(telemetry.node).telemetry(telemetry)
 
 
 @dataclass(frozen=True)
@@ -34,26 +83,34 @@ class Served:
 
     state: StateStore
     tracker: Tracker
-    client: NodeClient
+    client: AnyMember
     session: aiohttp.ClientSession
     address: Address
 
     def url(self, path: str) -> str:
+        """An address at which `session` shows its certificate."""
+        return f"https://{self.address}{path}"
+
+    def plain_url(self, path: str) -> str:
+        """An address at which a request has no credential but its token."""
         return f"http://{self.address}{path}"
 
 
 @asynccontextmanager
-async def listening(app: web.Application) -> AsyncIterator[Address]:
-    """`app` on a loopback port, with the protocol of this strew."""
+async def listening(
+    app: web.Application, keyring: Keyring | None = None, host: str = "127.0.0.1"
+) -> AsyncIterator[Address]:
+    """`app` on a real port, with and without TLS, and with the protocol of this strew."""
     app.on_response_prepare.append(tell_protocol)
     runner = web.AppRunner(app, shutdown_timeout=1.0, auto_decompress=False)
     await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
+    port = Station(PeerId(TRACKER), keyring=keyring or tracker_keyring()).port
+    await port.listen(host, 0, runner.server, clients=ClientConnections(CLIENTS_TRACKER_MAX))
     try:
-        yield Address("127.0.0.1", runner.addresses[0][1])
+        yield Address(host, port.port)
     finally:
         await runner.cleanup()
+        await port.close()
 
 
 @asynccontextmanager
@@ -62,11 +119,14 @@ async def served(
 ) -> AsyncIterator[Served]:
     """A tracker over state in memory, until the block ends."""
     state = MemoryState()
-    tracker = Tracker(state, KEY, clock or SteadyClock(), random.Random(1), keys=keys)
+    vault, rng = Vault(Path("/nonexistent")), random.Random(1)
+    vault._tokens = Tokens(_TOKENS.records())
+    guard, clock = Guard(vault=vault), clock or SteadyClock()
+    tracker = Tracker(state, tracker_keyring(), clock, rng, guard=guard, keys=keys)
     handlers = tracker.handlers() | HealthHandlers(tracker.metrics, lambda: "").handlers()
     app = application(tracker.gate, handlers, tracker.running, tracker.feed)
-    async with listening(app) as address, aiohttp.ClientSession() as session:
-        yield Served(state, tracker, NodeClient(session, address, KEY), session, address)
+    async with listening(app) as address, session_of() as session:
+        yield Served(state, tracker, AnyMember(session, address), session, address)
 
 
 def manifest(name: str, content: bytes = b"bytes") -> Manifest:

@@ -10,13 +10,14 @@ import pytest
 
 from strew.agent.data_folder import open_tracker
 from strew.api.client.client import Clients, NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.api.server.gate import Guard
 from strew.api.server.server import HealthHandlers, application
 from strew.content.reference import Name
 from strew.errors import ConfigurationError, DatabaseAwayError
 from strew.tracker.service import Tracker
 from tests.discovery.announce.makers import announce
-from tests.tracker.served import APP, KEY, listening, whole
+from tests.tracker.served import APP, AnyMember, listening, tracker_keyring, whole
 
 pytest.importorskip("strew.tracker.postgres.database", exc_type=ConfigurationError)
 
@@ -54,18 +55,18 @@ async def sharing(url: str, folder: Path, host: str = "127.0.0.1") -> AsyncItera
     database = Database(url)
     await asyncio.to_thread(folder.mkdir, exist_ok=True)
     vault, audit = SharedVault(folder, database), SharedAudit(folder, database, folder.name)
-    guard = Guard(vault=vault, audit=audit)
-    clients = Clients(KEY, None)
+    guard, keyring = Guard(vault=vault, audit=audit), tracker_keyring()
+    clients = Clients(Negotiator(keyring))
     clients.open()
     try:
-        async with open_tracker(folder, KEY, guard, database=database, host=host) as tracker:
+        async with open_tracker(folder, keyring, guard, database=database, host=host) as tracker:
             health = HealthHandlers(tracker.metrics, lambda: "")
             handlers = tracker.handlers(clients) | health.handlers()
             app = application(tracker.gate, handlers, tracker.running, tracker.feed)
             async with listening(app) as address, aiohttp.ClientSession() as session:
                 own = announce(ord(folder.name), port=address.port)
                 tracker.adopt(own.node)
-                client = NodeClient(session, address, KEY)
+                client = AnyMember(session, address)
                 await client.announce(own)
                 yield Shared(tracker, client, vault)
     finally:

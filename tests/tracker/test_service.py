@@ -14,15 +14,12 @@ from strew.api.server import events as streaming
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.protocol import Holding
-from strew.errors import DeniedError, IntegrityError, NotFoundError, UnavailableError, UsageError
+from strew.errors import IntegrityError, NotFoundError, UnavailableError, UsageError
 from tests.discovery.announce.makers import announce, artifact_id, peer_id
-from tests.tracker.served import APP, KEY, OTHER_KEY, manifest, published, served, whole
+from tests.support.keyrings import keyring_of
+from tests.tracker.served import APP, READER, AnyMember, manifest, published, served, whole
 
 V1 = "/api/v1"
-
-
-def bearer(token: str) -> dict[str, str]:
-    return {"Authorization": f"Bearer {token}"}
 
 
 async def test_the_way_of_a_publication() -> None:
@@ -129,13 +126,6 @@ async def test_a_manifest_must_be_what_its_id_says_and_keep_its_rules() -> None:
         assert on.state.artifacts() == []
 
 
-async def test_another_fleets_key_is_refused() -> None:
-    async with served() as on:
-        stranger = type(on.client)(on.session, on.address, OTHER_KEY)
-        with pytest.raises(DeniedError, match="token"):
-            await stranger.announce(announce(1))
-
-
 @pytest.mark.parametrize(
     ("method", "path", "body", "status"),
     [
@@ -159,8 +149,7 @@ async def test_bad_requests_are_problems(
 ) -> None:
     async with served() as on:
         url = aiohttp.client.URL(on.url(path), encoded=True)
-        headers = bearer(KEY.node_token())
-        async with on.session.request(method, url, data=body, headers=headers) as answer:
+        async with on.session.request(method, url, data=body) as answer:
             problem = json.loads(await answer.read())
             assert answer.status == status, problem
             assert answer.content_type == "application/problem+json"
@@ -170,9 +159,8 @@ async def test_bad_requests_are_problems(
 @pytest.mark.parametrize("body", [b"{}", b'{"artifact": "x"}', b'{"artifact": 5}'])
 async def test_a_bad_request_to_publish_is_refused(body: bytes) -> None:
     async with served() as on:
-        headers = bearer(KEY.publish_token())
         url = on.url(f"{V1}/names/app/v1")
-        async with on.session.put(url, data=body, headers=headers) as answer:
+        async with on.session.put(url, data=body) as answer:
             assert answer.status == 400
 
 
@@ -182,11 +170,8 @@ async def test_a_body_in_pieces_is_stopped_at_the_limit() -> None:
             yield b" " * 65536
 
     async with served() as on:
-        headers = bearer(KEY.node_token())
         try:
-            async with on.session.post(
-                on.url(f"{V1}/announce"), data=endless(), headers=headers
-            ) as answer:
+            async with on.session.post(on.url(f"{V1}/announce"), data=endless()) as answer:
                 assert answer.status == 413
         except aiohttp.ClientConnectionError:
             pass  # cut off while it still sent
@@ -209,7 +194,6 @@ async def test_a_storm_is_told_when_to_return() -> None:
         async with on.session.post(
             on.url(f"{V1}/announce"),
             json={"node": peer_id(1), "port": 7001},
-            headers=bearer(KEY.node_token()),
         ) as answer:
             assert answer.status == 429 and int(answer.headers["Retry-After"]) >= 1
 
@@ -217,7 +201,7 @@ async def test_a_storm_is_told_when_to_return() -> None:
 async def test_a_manifest_need_not_be_sent_twice() -> None:
     async with served() as on:
         await on.client.put_manifest(APP.id, APP.raw)
-        headers = bearer(KEY.node_token()) | {"If-None-Match": f'"{APP.id}"'}
+        headers = {"If-None-Match": f'"{APP.id}"'}
         url = on.url(f"{V1}/artifacts/{APP.id}/manifest")
         async with on.session.get(url, headers=headers) as answer:
             assert answer.status == 304
@@ -226,7 +210,7 @@ async def test_a_manifest_need_not_be_sent_twice() -> None:
 async def test_metrics_count_by_operation_and_hold_no_ids() -> None:
     async with served() as on:
         await published(on)
-        async with on.session.get(on.url("/metrics"), headers=bearer(KEY.viewer_token())) as answer:
+        async with on.session.get(on.url("/metrics")) as answer:
             text = await answer.text()
         assert 'strew_tracker_requests_total{code="200",op="announce"} 1.0' in text
         assert 'strew_tracker_request_seconds_count{op="publish"} 1.0' in text
@@ -341,7 +325,7 @@ async def test_a_stream_goes_on_where_it_broke() -> None:
 async def test_streams_end_with_the_tracker() -> None:
     async with aiohttp.ClientSession() as session:
         async with served() as on:
-            client = type(on.client)(session, on.address, KEY)
+            client = AnyMember(session, on.address)
             events = client.events()
             await anext(events)
         with pytest.raises(UnavailableError):
@@ -362,14 +346,11 @@ async def test_a_body_or_head_that_breaks_http_is_the_askers_fault(
     head: bytes, body: bytes
 ) -> None:
     async with served() as on:
-        reader, writer = await asyncio.open_connection(*on.address)
+        tls = keyring_of(peer_id(1)).client
+        reader, writer = await asyncio.open_connection(*on.address, ssl=tls)
         writer.write(
-            b"POST /api/v1/announce HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer "
-            + KEY.node_token().encode()
-            + b"\r\n"
-            + head
-            + b"\r\n\r\n"
-            + body
+            b"POST /api/v1/announce HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+            b"Content-Type: application/json\r\n" + head + b"\r\n\r\n" + body
         )
         assert (await reader.readline())[9:12] == b"400"
         writer.close()
@@ -394,7 +375,7 @@ async def test_a_subscriber_that_does_not_read_is_cut_off(monkeypatch: pytest.Mo
         reader, writer = await asyncio.open_connection(*on.address)
         writer.write(
             b"GET /api/v1/events HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer "
-            + KEY.node_token().encode()
+            + READER.encode()
             + b"\r\n\r\n"
         )
         async with asyncio.timeout(90.0):
@@ -430,9 +411,7 @@ async def test_an_event_is_written_to_idle_streams_without_waking_a_task() -> No
             loop = asyncio.get_running_loop()
             await loop.sock_connect(client, on.address)
             ask = f"GET {V1}/events HTTP/1.1\r\nHost: {on.address}\r\n"
-            await loop.sock_sendall(
-                client, f"{ask}Authorization: Bearer {KEY.node_token()}\r\n\r\n".encode()
-            )
+            await loop.sock_sendall(client, f"{ask}Authorization: Bearer {READER}\r\n\r\n".encode())
             opened = b""
             while b"event: open" not in opened:
                 opened += await loop.sock_recv(client, 4096)

@@ -14,7 +14,7 @@ from strew.discovery.announce import redirects
 from strew.discovery.announce.redirects import ANSWERED_MAX
 from strew.errors import ProtocolError, UsageError
 from tests.api.arriving import APP
-from tests.tracker.served import KEY, Served, manifest, served
+from tests.tracker.served import READER, Served, manifest, served
 
 
 @pytest.fixture(autouse=True)
@@ -35,7 +35,7 @@ async def crowd(on: Served, callers: int) -> AsyncIterator[None]:
             await loop.sock_connect(sock, on.address)
             head = (
                 f"GET /api/v1/artifacts/{APP.id}/manifest?{PORT}={7000 + number} HTTP/1.1\r\n"
-                f"Host: {on.address}\r\nAuthorization: Bearer {KEY.node_token()}\r\n\r\n"
+                f"Host: {on.address}\r\nAuthorization: Bearer {READER}\r\n\r\n"
             )
             await loop.sock_sendall(sock, head.encode())
             assert (await loop.sock_recv(sock, 12)).endswith(b"200")
@@ -84,9 +84,8 @@ async def test_a_location_is_on_the_way_that_was_asked() -> None:
         await on.client.put_manifest(APP.id, APP.raw)
         async with crowd(on, ANSWERED_MAX):
             path = f"/api/v1/artifacts/{APP.id}/manifest"
-            headers = {"Authorization": f"Bearer {KEY.node_token()}"}
             async with on.session.get(
-                on.url(f"{path}?{PORT}=7300"), headers=headers, allow_redirects=False
+                on.url(f"{path}?{PORT}=7300"), allow_redirects=False
             ) as answer:
                 assert answer.status == REFERRED
                 assert answer.headers["Location"] == f"//127.0.0.1:7000{path}?held=1"

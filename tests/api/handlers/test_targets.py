@@ -19,9 +19,10 @@ from strew_experiments.lab import namespaces
 from tests.discovery.announce.makers import announce, peer_id, record
 from tests.experiments.lab.root import needs_root
 from tests.faults.hosts import Machines, bench_of
+from tests.support.keyrings import keyring_of
 from tests.support.processes import until
 from tests.support.trees import make_file
-from tests.tracker.served import KEY, served
+from tests.tracker.served import served
 
 OWN, OTHER = peer_id(1), peer_id(2)
 OUTSIDE = Caller("10.0.0.1:7300", locally=False)
@@ -118,10 +119,7 @@ async def test_the_process_that_is_asked_has_the_name_the_caller_gave_it(
     async with served() as on:
         on.tracker.adopt(OWN)
         await on.client.announce(announce(1))
-        headers = {
-            hdrs.AUTHORIZATION: f"Bearer {KEY.viewer_token()}",
-            hdrs.HOST: host,
-        }
+        headers = {hdrs.HOST: host}
         async with on.session.get(on.url("/api/v1/targets"), headers=headers) as answer:
             groups = await answer.json()
     assert groups == [{"targets": [found.format(port=on.address.port)], "labels": {"zone": ""}}]
@@ -143,10 +141,9 @@ def test_every_process_of_a_fleet_of_machines_lists_what_others_reach(tmp_path: 
             fleet.start(*words, *folder, wrapped=wrapped).event("listening")
 
         def answer(number: int, host: str, port: int, path: str = "/api/v1/targets") -> bytes:
-            token = {"Authorization": f"Bearer {fleet.key.viewer_token()}"}
             with namespaces.within(bench.hosts[number].namespace):
-                request = urllib.request.Request(f"http://{host}:{port}{path}", headers=token)
-                with urllib.request.urlopen(request, timeout=90.0) as answer:
+                url, tls = f"https://{host}:{port}{path}", keyring_of(of=fleet.key).client
+                with urllib.request.urlopen(url, timeout=90.0, context=tls) as answer:
                     return bytes(answer.read())
 
         follow = ("--follow", "app:*", "--into")

@@ -16,7 +16,7 @@ from strew.api.server import gate
 from strew.api.server.bodies import SMALL_BYTES, MemoryBudget, body_of
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.content.reference import Address
-from tests.tracker.served import KEY, listening
+from tests.tracker.served import listening, session_of, tracker_keyring
 
 LARGE_BYTES = 16 * SMALL_BYTES
 LIMIT_BYTES = 2 * LARGE_BYTES
@@ -77,14 +77,12 @@ class Uploads:
 @asynccontextmanager
 async def uploading() -> AsyncIterator[tuple[Uploads, Address, aiohttp.ClientSession]]:
     uploads = Uploads()
-    the_gate = Gate(KEY, RequestMetrics(CollectorRegistry()))
+    the_gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()))
     app = web.Application(middlewares=[the_gate.strangers])
     app.add_routes(the_gate.routes({"take": uploads.take}))
     async with AsyncExitStack() as stack:
         address = await stack.enter_async_context(listening(app))
-        headers = {"Authorization": f"Bearer {KEY.publish_token()}"}
-        session = aiohttp.ClientSession(headers=headers)
-        yield uploads, address, await stack.enter_async_context(session)
+        yield uploads, address, await stack.enter_async_context(session_of())
 
 
 async def test_large_bodies_take_turns_and_small_ones_wait_for_none(
@@ -95,7 +93,7 @@ async def test_large_bodies_take_turns_and_small_ones_wait_for_none(
 
         async def put(size_bytes: int) -> str:
             async with session.put(
-                f"http://{address}/api/v1/uploads/x", data=b"x" * size_bytes
+                f"https://{address}/api/v1/uploads/x", data=b"x" * size_bytes
             ) as answer:
                 return await answer.text()
 
@@ -118,7 +116,7 @@ async def test_who_finds_no_room_in_time_is_told_to_come_back(
 ) -> None:
     monkeypatch.setattr(gate, "BODIES_BYTES_MAX", LARGE_BYTES - 1)
     async with uploading() as (_, address, session):
-        url = f"http://{address}/api/v1/uploads/x"
+        url = f"https://{address}/api/v1/uploads/x"
         async with session.put(url, data=b"x" * LARGE_BYTES) as answer:
             assert answer.status == 503 and "Retry-After" in answer.headers
 
@@ -126,6 +124,6 @@ async def test_who_finds_no_room_in_time_is_told_to_come_back(
 async def test_a_compressed_body_is_refused_unread() -> None:
     packed, headers = gzip.compress(b"{}"), {"Content-Encoding": "gzip"}
     async with uploading() as (_, address, session):
-        url = f"http://{address}/api/v1/uploads/x"
+        url = f"https://{address}/api/v1/uploads/x"
         async with session.put(url, data=packed, headers=headers) as answer:
             assert answer.status == 415 and answer.headers["Accept-Encoding"] == "identity"

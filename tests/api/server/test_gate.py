@@ -14,7 +14,7 @@ from strew.api.server.gate import Gate, Guard, RequestMetrics, host_rule
 from strew.discovery.announce.rate_limit import ANNOUNCE_BURST, TRACKER_SLACK
 from strew.errors import UnavailableError
 from strew.security.vault import Vault
-from tests.tracker.served import KEY, OTHER_KEY, listening, served
+from tests.tracker.served import listening, served, tracker_keyring
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ async def test_wrong_credentials_are_limited_by_source_and_right_ones_are_not(
     monkeypatch.setattr(gate, "STRANGER_BURST", 5)
     monkeypatch.setattr(gate, "STRANGER_PER_S", 0.1)
     async with served() as on:
-        wrong = {"Authorization": f"Bearer {OTHER_KEY.node_token()}"}
+        wrong = {"Authorization": "Bearer wrong"}
         seen = []
         for _ in range(8):
             async with on.session.get(on.url("/api/v1/nodes"), headers=wrong) as answer:
@@ -77,7 +77,7 @@ def test_a_fleet_on_one_machine_stays_within_its_budget() -> None:
 
 async def test_a_body_that_was_not_wanted_ends_its_connection_and_is_answered() -> None:
     async with served() as on:
-        url = on.url("/api/v1/artifacts/blake3:" + "0" * 64)
+        url = on.plain_url("/api/v1/artifacts/blake3:" + "0" * 64)
         async with on.session.get(url, data=b"x" * 300_000) as answer:
             assert answer.status == 401 and answer.headers["Connection"] == "close"
 
@@ -101,10 +101,9 @@ async def test_of_a_refusal_with_a_body_under_way_there_is_one_answer() -> None:
 
 async def test_the_head_of_the_event_stream_is_all_that_head_gets() -> None:
     async with served() as on:
-        headers = {"Authorization": f"Bearer {KEY.viewer_token()}"}
         async with asyncio.timeout(90.0):
             for _ in range(2):
-                async with on.session.head(on.url("/api/v1/events"), headers=headers) as answer:
+                async with on.session.head(on.url("/api/v1/events")) as answer:
                     assert answer.status == 200 and answer.content_type == "text/event-stream"
         assert len(on.tracker.feed) == 0
 
@@ -116,7 +115,7 @@ async def test_the_page_has_a_budget_of_its_own(monkeypatch: pytest.MonkeyPatch)
     async def page(request: web.Request) -> web.Response:
         return web.Response()
 
-    the_gate = Gate(KEY, RequestMetrics(CollectorRegistry()))
+    the_gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()))
     app = web.Application(middlewares=[the_gate.strangers])
     app.add_routes(the_gate.routes({"page": page, "nodes": page}))
     async with listening(app) as address, aiohttp.ClientSession() as session:
@@ -128,7 +127,7 @@ async def test_the_page_has_a_budget_of_its_own(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.guard("security hole")
-@pytest.mark.parametrize("by", ["revoked", "expired"])
+@pytest.mark.parametrize("by", ["revoked", "revoked elsewhere", "expired"])
 @pytest.mark.virtual
 async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: str) -> None:
     opened = asyncio.Event()
@@ -142,7 +141,7 @@ async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: s
         return response
 
     vault = Vault(tmp_path)
-    the_gate = Gate(KEY, RequestMetrics(CollectorRegistry()), Guard(vault=vault))
+    the_gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()), Guard(vault=vault))
     app = web.Application(middlewares=[the_gate.strangers])
     app.add_routes(the_gate.routes({"events": events}))
     record, token = vault.make("read", life_s=0.5 if by == "expired" else None)
@@ -157,6 +156,8 @@ async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: s
             await opened.wait()
             if by == "revoked":
                 the_gate.end_streams(record.id)
+            elif by == "revoked elsewhere":
+                vault.revoke(record.id)
             with pytest.raises(aiohttp.ClientPayloadError):
                 await its.read()
             with pytest.raises(TimeoutError):
@@ -174,7 +175,9 @@ async def test_an_error_never_becomes_part_of_a_body(error: Exception) -> None:
         raise error
 
     app = web.Application()
-    app.add_routes(Gate(KEY, RequestMetrics(CollectorRegistry())).routes({"oci": handler}))
+    app.add_routes(
+        Gate(tracker_keyring(), RequestMetrics(CollectorRegistry())).routes({"oci": handler})
+    )
     async with TestClient(TestServer(app)) as client:
         with pytest.raises(aiohttp.ClientError):
             await (await client.get("/v2/")).read()

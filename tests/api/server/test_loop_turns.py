@@ -14,7 +14,7 @@ from strew.api.server.events import EventFeed, Subscriber
 from strew.api.server.loop_turns import LongWorkQueue, encoding, send_json
 from strew.telemetry.steps import ROWS, Steps, at_once
 from tests.discovery.announce.makers import peer_id
-from tests.tracker.served import APP, KEY, published, served
+from tests.tracker.served import APP, published, served
 
 
 async def test_others_have_the_loop_between_two_steps(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,7 +86,6 @@ async def test_a_large_answer_is_sent_in_parts(monkeypatch: pytest.MonkeyPatch) 
         assert [node.id for node in await on.client.nodes()] == [peer_id(1)]
         (node,) = (await on.client.swarm(APP.id)).nodes
         assert node.id == peer_id(1) and node.origin
-        headers = {"Authorization": f"Bearer {KEY.node_token()}"}
-        async with on.session.get(on.url("/api/v1/nodes"), headers=headers) as answer:
+        async with on.session.get(on.url("/api/v1/nodes")) as answer:
             assert answer.headers["Cache-Control"] == "no-store"
             assert answer.headers["X-Content-Type-Options"] == "nosniff"

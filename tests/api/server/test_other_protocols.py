@@ -6,13 +6,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from strew.api.server.other_protocols import RefusedMachine
-from strew.protocol_number import HEADER, OWN, PROTOCOL, Build, MismatchError
-from tests.discovery.announce.makers import announce
-from tests.tracker.served import KEY, OTHER_KEY, Served, served
+from strew.protocol_number import HEADER, OWN, PROTOCOL, UNNUMBERED, Build, MismatchError
+from tests.discovery.announce.makers import announce, peer_id
+from tests.tracker.served import READER, Served, served
 
 LATER = Build(PROTOCOL + 1, "9.1")
 
-ANNOUNCE = {"node": 32 * "a", "port": 7301, "follows": ["app:*"], "holdings": "in a new form"}
+ANNOUNCE = {"node": peer_id(1), "port": 7301, "follows": ["app:*"], "holdings": "in a new form"}
 
 
 def listening_for_refusals(at: Served) -> list[RefusedMachine]:
@@ -21,10 +21,14 @@ def listening_for_refusals(at: Served) -> list[RefusedMachine]:
     return refused
 
 
-async def announced(at: Served, token: str, body: object = ANNOUNCE) -> dict[str, str]:
-    """Announce with a later protocol. Returns the refusal."""
-    headers = {HEADER: LATER.text, "Authorization": f"Bearer {token}"}
-    async with at.session.post(at.url("/api/v1/announce"), json=body, headers=headers) as answer:
+async def announced(
+    at: Served, body: object = ANNOUNCE, token: str | None = None
+) -> dict[str, str]:
+    """Announce with a later protocol, with a certificate or else with a token. Returns the
+    refusal."""
+    headers = {HEADER: LATER.text} | ({"Authorization": f"Bearer {token}"} if token else {})
+    url = (at.url if token is None else at.plain_url)("/api/v1/announce")
+    async with at.session.post(url, json=body, headers=headers) as answer:
         assert (answer.status, answer.headers[HEADER]) == (400, OWN.text)
         return dict(await answer.json())
 
@@ -33,21 +37,23 @@ async def test_a_member_is_told_both_versions_and_is_logged_once() -> None:
     async with served() as at:
         refused = listening_for_refusals(at)
         with capture_logs() as lines:
-            await announced(at, KEY.node_token())
-            problem = await announced(at, KEY.node_token())
+            await announced(at)
+            problem = await announced(at)
         assert not at.state.node_count()
     assert problem["code"] == "protocol" and problem["detail"] == str(MismatchError(LATER))
     assert OWN.version in problem["detail"] and "the older one to 9.1" in problem["detail"]
-    assert {(it.peer.id, it.follows, it.build) for it in refused} == {(32 * "a", ("app:*",), LATER)}
+    assert {(it.peer.id, it.follows, it.build) for it in refused} == {
+        (peer_id(1), ("app:*",), LATER)
+    }
     assert [line["event"] for line in lines] == ["refusing a machine"]
 
 
 @pytest.mark.guard("security hole")
-@pytest.mark.parametrize("token", ["", OTHER_KEY.node_token(), KEY.viewer_token()])
+@pytest.mark.parametrize("token", ["", "wrong", READER])
 async def test_a_stranger_is_not_remembered(token: str) -> None:
     async with served() as at:
         refused = listening_for_refusals(at)
-        assert (await announced(at, token))["code"] == "protocol"
+        assert (await announced(at, token=token))["code"] == "protocol"
     assert not refused
 
 
@@ -55,7 +61,7 @@ async def test_a_stranger_is_not_remembered(token: str) -> None:
 async def test_an_announce_that_names_no_running_machine_is_only_refused(body: object) -> None:
     async with served() as at:
         refused = listening_for_refusals(at)
-        assert (await announced(at, KEY.node_token(), body))["code"] == "protocol"
+        assert (await announced(at, body))["code"] == "protocol"
     assert not refused
 
 
@@ -75,6 +81,19 @@ async def test_a_client_names_a_later_server_and_is_listed_there(
 
 async def test_a_program_without_a_number_is_served_and_is_told_none() -> None:
     """It uses aiohttp, like strew."""
-    headers = {"Authorization": f"Bearer {KEY.viewer_token()}"}
+    headers = {"Authorization": f"Bearer {READER}"}
     async with served() as at, at.session.get(at.url("/api/v1/names"), headers=headers) as answer:
         assert msgspec.json.decode(await answer.read()) == [] and HEADER not in answer.headers
+
+
+@pytest.mark.parametrize(
+    "headers", [{"Signature": "strew=:AA==:"}, {"Authorization": "Bearer n." + "0" * 64}]
+)
+async def test_a_strew_without_a_number_gets_its_nonce_and_is_told_both_versions(
+    headers: dict[str, str],
+) -> None:
+    async with served() as at:
+        async with at.session.get(at.url("/healthz")) as answer:
+            assert answer.headers["Replay-Nonce"]
+        async with at.session.get(at.url("/api/v1/names"), headers=headers) as answer:
+            assert (await answer.json())["detail"] == str(MismatchError(UNNUMBERED))

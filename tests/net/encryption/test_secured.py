@@ -1,4 +1,4 @@
-"""A port of profile strict: which certificates it accepts, and the errors that others get."""
+"""A port with a hand-made certificate: whom it accepts, and the errors that others get."""
 
 from __future__ import annotations
 
@@ -13,16 +13,14 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.net.encryption import secured as secured_module
 from strew.net.encryption.secured import SecuredTransport
-from strew.net.ports import port as port_module
 from strew.protocol.codec import PREFACE
 from strew.protocol.messages import Join, PeerId
 from strew.security.certificates import credentials as credentials_module
 from strew.security.certificates.credentials import TlsCredentials, load
-from strew.security.certificates.refusals import ONLY_TLS, refusal
+from strew.security.certificates.refusals import refusal
 from tests.net.ends import (
     HIGH,
     LOW,
-    OTHER_KEY,
     SWARM,
     Station,
     StoredChunk,
@@ -46,7 +44,7 @@ async def respond(_request: web.BaseRequest) -> web.Response:
 
 @pytest.fixture
 async def high(issuer: Issuer) -> AsyncIterator[Station]:
-    """A strict node that serves HTTP as well."""
+    """A node that serves HTTP as well."""
     server = web.Server(respond)
     station = await Station(HIGH, credentials=issuer.named(HIGH)).listen(server)
     yield station
@@ -65,25 +63,21 @@ async def fails(station: Station, other: Station) -> StrewError:
     return refused.value
 
 
-async def low(credentials: TlsCredentials | None, name: PeerId = LOW, **more: object) -> Station:
-    return await Station(name, credentials=credentials, **more).listen()  # type: ignore[arg-type]
+async def low(credentials: TlsCredentials, name: PeerId = LOW) -> Station:
+    return await Station(name, credentials=credentials).listen()
 
 
 # --- the peer wire --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("has_tls", [False, True])
-async def test_messages_and_chunks_can_be_read_on_the_wire_only_without_tls(
-    issuer: Issuer, has_tls: bool
-) -> None:
-    sender, receiver = [
-        await low(issuer.named(name) if has_tls else None, name) for name in (LOW, HIGH)
-    ]
+@pytest.mark.guard("A new fleet encrypts")
+async def test_messages_and_chunks_cannot_be_read_on_the_wire(issuer: Issuer) -> None:
+    sender, receiver = [await low(issuer.named(name), name) for name in (LOW, HIGH)]
     async with tapped(sender, receiver) as wire:
         sender.link.send(Join(SWARM, "blake3:" + "7" * 64, b"\0", 1))
         sender.link.send_chunk(header(1, 700), lambda: StoredChunk(b"payload" * 100))
         await until(lambda: receiver.owner.messages and receiver.owner.chunks)
-    assert [secret in wire for secret in (b"blake3:777", b"payload")] == [not has_tls] * 2
+    assert wire and b"blake3:777" not in wire and b"payload" not in wire
 
 
 async def test_a_certificate_of_another_authority_is_refused_and_told_so(
@@ -168,37 +162,18 @@ async def test_a_renewal_leaves_links_alone_and_shows_itself_to_new_ones(issuer:
         await station.port.close()
 
 
-async def test_the_fleet_key_is_required_too(high: Station, issuer: Issuer) -> None:
-    error = await fails(await low(issuer.named(LOW), key=OTHER_KEY), high)
-    assert isinstance(error, DeniedError | UnavailableError)
-
-
 # --- who speaks something else --------------------------------------------------------------------
-
-
-async def test_a_plain_node_and_a_strict_one_do_not_meet(
-    high: Station, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    error = await fails(await low(None), high)
-    assert isinstance(error, UnavailableError), "it is hung up on"
-    plain = await low(None, HIGH)
-    monkeypatch.setattr(port_module, "DIAL_S", 0.2)  # it waits for the end of HTTP headers
-    error = await fails(await low(issuer.named(LOW)), plain)
-    assert isinstance(error, DeniedError | UnavailableError)
-    await plain.port.close()
 
 
 @pytest.mark.parametrize(
     ("data", "answered"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", ONLY_TLS),
-        (b"\xff", ONLY_TLS),
         (PREFACE, b""),
         (b"\x16", b""),
         (b"\x16\x03\x01\x00\x05hello", None),
         (b"\x16" + b"\xff" * 2000, None),
     ],
-    ids=["http", "a byte", "peer wire", "half a record", "no hello", "a long record"],
+    ids=["peer wire", "half a record", "no hello", "a long record"],
 )
 async def test_bytes_that_are_no_tls_end_the_connection(
     high: Station, monkeypatch: pytest.MonkeyPatch, data: bytes, answered: bytes | None

@@ -22,7 +22,7 @@ from tests.security.certificates.issued import Issuer
 def tls(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Issuer | None:
-    """Everything here holds in both profiles, on one event loop and on several."""
+    """Everything here holds for plain and encrypted chunks, on one event loop and on several."""
     monkeypatch.setattr(ends, "PAYLOAD_LOOPS", 2 if "threads" in request.param else 0)
     return Issuer(tmp_path) if "tls" in request.param else None
 

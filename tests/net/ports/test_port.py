@@ -23,15 +23,16 @@ from strew.net.ports.web import WebConnection
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.messages import Offer
 from strew.protocol_number import OWN, PROTOCOL, MismatchError
+from strew.security.certificates.keyring import Keyring
 from tests.net.ends import (
     HIGH,
-    KEY,
     LOW,
     OTHER_KEY,
     SWARM,
     Station,
     StoredChunk,
     closed_port,
+    connect,
     header,
     no_descriptor_left,
     rest_of,
@@ -39,6 +40,7 @@ from tests.net.ends import (
     until,
     without_handshake_timeout,
 )
+from tests.support.keyrings import keyring_of
 
 
 async def close(*stations: Station) -> None:
@@ -167,16 +169,34 @@ async def test_three_nodes_have_three_links() -> None:
 
 async def test_a_node_of_another_fleet_is_refused_on_both_sides() -> None:
     low, high = await Station(LOW).listen(), await Station(HIGH, key=OTHER_KEY).listen()
-    unproved: list[str] = []
-    low.port.on_failed_handshake = lambda host, error: unproved.append(host)
-    with pytest.raises(DeniedError, match="key"):
-        await low.dial(high)
-    assert unproved == [], "only accepted connections are reported"
-    with pytest.raises(DeniedError, match="key"):
-        await high.dial(low)
-    await until(lambda: unproved == ["127.0.0.1", "127.0.0.1"])  # both connections of the dial
+    for one, other in ((low, high), (high, low)):
+        with pytest.raises(DeniedError, match="certificate was rejected"):
+            await one.dial(other)
     await until(lambda: low.is_settled and high.is_settled)
     assert not low.owner.up and not high.owner.up
+    await close(low, high)
+
+
+@pytest.mark.guard("A machine cannot pass as another")
+@pytest.mark.parametrize("shows", ["nothing", "another id"])
+async def test_a_link_needs_a_certificate_for_the_id_in_its_hello(shows: str) -> None:
+    high, keyring = await Station(HIGH).listen(), keyring_of("5" * 32)
+    if shows == "nothing":  # as the holder of a read token
+        authority, keyring = keyring.files.ca.decode(), Keyring()
+        keyring.trust(authority)
+    refused: list[str] = []
+    high.port.on_failed_handshake = lambda host, error: refused.append(host)
+    reader, writer = await connect(high, keyring)
+    writer.write(Handshake(Hello(PROTOCOL, LOW, "aa", "bb", "control", 0, "", bytes(32))).start())
+    assert await rest_of(reader) == b"" and refused == ["127.0.0.1"]
+    writer.close()
+    await close(high)
+
+
+async def test_a_node_without_a_certificate_dials_nobody() -> None:
+    low, high = await Station(LOW, keyring=Keyring()).listen(), await Station(HIGH).listen()
+    with pytest.raises(UnavailableError, match="without a certificate"):
+        await low.dial(high)
     await close(low, high)
 
 
@@ -283,7 +303,7 @@ async def test_a_server_of_something_else_is_no_peer() -> None:
 
     server = await asyncio.start_server(talk, "127.0.0.1", 0)
     low = await Station(LOW).listen()
-    with pytest.raises((ProtocolError, UnavailableError)):
+    with pytest.raises(DeniedError, match="does not use TLS"):
         await low.port.dial("127.0.0.1", server.sockets[0].getsockname()[1])
     server.close()
     await close(low)
@@ -307,7 +327,7 @@ async def test_half_a_handshake_then_silence_is_disconnected(
     monkeypatch.setattr(port_module, "HANDSHAKE_S", 0.1)
     monkeypatch.setattr(handshaking, "HANDSHAKE_S", 0.1)
     low = await Station(LOW).listen()
-    reader, writer = await asyncio.open_connection("127.0.0.1", low.port.port)
+    reader, writer = await connect(low)
     writer.write(data)
     assert await rest_of(reader) == b""
     writer.close()
@@ -319,7 +339,7 @@ async def test_four_gib_frames_from_a_stranger_are_refused_at_once(
 ) -> None:
     without_handshake_timeout(monkeypatch)
     low = await Station(LOW).listen()
-    reader, writer = await asyncio.open_connection("127.0.0.1", low.port.port)
+    reader, writer = await connect(low)
     writer.write(PREFACE + b"\xff\xff\xff\xff\x01" + bytes(1000))
     assert await rest_of(reader) == b""
     writer.close()
@@ -333,8 +353,8 @@ async def test_a_connection_whose_second_one_does_not_come_is_closed(
     high = await Station(HIGH).listen()
     failures: list[str] = []
     high.port.on_failed_handshake = lambda host, error: failures.append(error.message)
-    handshake = Handshake(KEY, Hello(PROTOCOL, LOW, "aa", "bb", "control", 0, "", bytes(32)))
-    reader, writer = await asyncio.open_connection("127.0.0.1", high.port.port)
+    handshake = Handshake(Hello(PROTOCOL, LOW, "aa", "bb", "control", 0, "", bytes(32)))
+    reader, writer = await connect(high)
     writer.write(handshake.start())
     while not handshake.done:
         data = await reader.read(4096)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
+import msgspec
 import pytest
 
 from strew.discovery.announce.patterns import follows
 from strew.errors import DeniedError, NotFoundError, UsageError
-from strew.fleet_key import TOKEN_CHARS_MAX, FleetKey, Role
+from strew.fleet_key import Role
 from strew.security.access import tokens as tokens_module
 from strew.security.access.tokens import (
     DAY_S,
@@ -25,6 +26,7 @@ from strew.security.access.tokens import (
     parse_token,
     verifier_of,
 )
+from strew.security.vault import parse_saved
 
 NOW = 1_800_000_000.0
 
@@ -40,10 +42,12 @@ def test_a_token_is_id_and_secret_and_only_an_hmac_of_it_is_kept(
 ) -> None:
     tokens = Tokens()
     record, text = tokens.make("publish", NOW, random_bytes())
-    assert is_token(text) and id_of(text) == record.id and len(text) <= TOKEN_CHARS_MAX
+    assert is_token(text) and id_of(text) == record.id
     assert text.partition(".")[2] not in repr(record)
     assert record.verifier == verifier_of(text) and len(record.verifier) == 32
-    assert tokens.check(text, NOW) == Grant(Role.PUBLISH, record.id)
+    assert tokens.check(text, NOW) == Grant(
+        frozenset((Role.READ, Role.PUBLISH)), "publish", record.id, downloads=True
+    )
 
 
 @pytest.mark.parametrize(
@@ -67,11 +71,10 @@ def test_what_is_not_exactly_the_token_is_nothing(
     assert tokens.check(change(text), NOW) is Fault.UNKNOWN
 
 
-def test_no_token_looks_like_one_of_the_fleet_key() -> None:
-    key = FleetKey(bytes(32))
-    for text in (key.viewer_token(), key.node_token(), key.publish_token(), key.text):
-        assert not is_token(text)
-    assert key.role_of("0" * 16 + "." + "A" * 43) is None
+def test_a_saved_record_may_have_fields_that_mean_nothing() -> None:
+    saved = {"id": "8" * 16, "role": "publish", "verifier": bytes(32), "made_s": 1.0}
+    raw = msgspec.json.encode({"version": 3, "tokens": [saved | {"gets_key": True}]})
+    assert parse_saved(raw, "tokens.json").tokens == (tokens_module.Record(**saved),)
 
 
 @pytest.mark.parametrize("role", LIFE_S)

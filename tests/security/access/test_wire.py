@@ -13,18 +13,23 @@ from strew.discovery.gossip import protocol
 from strew.errors import ProtocolError
 from strew.net.links.handshake import REFUSAL
 from strew.protocol.codec import PREFACE, TYPE_HELLO, frame
-from strew.protocol.messages import Datagram, Leave, Offer, Wire
+from strew.protocol.hidden import NewName
+from strew.protocol.messages import Datagram, Leave, Offer, PeerId, Wire
+from strew.protocol.publication import Publication
 from strew.security.access import wire
 from strew.security.access.wire import CONTROL, DATAGRAMS, FRAMES, Proof
+from tests.discovery.announce.makers import artifact_id
 from tests.net.ends import (
     LOW,
     SWARM,
     Owner,
     Station,
+    connect,
     two_linked,
     until,
     without_handshake_timeout,
 )
+from tests.support.keyrings import PUBLISHER, keyring_of
 
 
 def subclasses(kind: type) -> set[type]:
@@ -34,7 +39,7 @@ def subclasses(kind: type) -> set[type]:
 
 def test_every_message_of_the_peer_wire_has_a_row() -> None:
     assert set(CONTROL) == set(get_args(Wire)) or set(CONTROL) == subclasses(Wire)
-    assert set(CONTROL.values()) == {Proof.LINK}, "none may come before the proof"
+    assert set(CONTROL.values()) == {Proof.LINK, Proof.MACHINE}, "none before the handshake"
 
 
 def test_every_datagram_has_a_row() -> None:
@@ -90,14 +95,39 @@ async def test_a_message_without_a_row_does_not_pass_a_link(
     await high.port.close()
 
 
-async def test_no_frame_gets_anything_done_before_the_proof(
+@pytest.mark.guard("A scope limits reading")
+async def test_no_name_passes_the_link_of_a_command() -> None:
+    """Each end keeps to that, whatever the other one does."""
+    name = Publication(
+        reference="app:1",
+        artifact=artifact_id("app"),
+        version=1,
+        size_bytes=1,
+        chunk_count=1,
+        published_s=1.0,
+        name="app",
+    )
+    command = await Station(PeerId(PUBLISHER * 2), keyring=keyring_of()).listen()
+    machine = await Station(LOW).listen()
+    await command.dial(machine)
+    await until(lambda: machine.owner.up)
+    for end in (command, machine):
+        end.link.send(NewName(0, name))
+        end.link.send(Leave(SWARM))
+    await until(lambda: command.owner.messages and machine.owner.messages)
+    for end in (command, machine):
+        assert [message for _, message in end.owner.messages] == [Leave(SWARM)]
+        await end.port.close()
+
+
+async def test_no_frame_gets_anything_done_before_the_handshake(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whatever type a stranger sends: nothing reaches the owner, and the connection ends."""
+    """Whatever type a member sends: nothing reaches the owner, and the connection ends."""
     without_handshake_timeout(monkeypatch)
     low = await Station(LOW).listen()
     for kind in range(256):
-        reader, writer = await asyncio.open_connection("127.0.0.1", low.port.port)
+        reader, writer = await connect(low)
         writer.write(PREFACE + frame(kind, b"\x91\x00"))
         async with asyncio.timeout(60.0):
             try:
@@ -111,7 +141,7 @@ async def test_no_frame_gets_anything_done_before_the_proof(
     await low.port.close()
 
 
-def test_only_hello_and_proof_may_begin_a_link() -> None:
+def test_only_hello_and_ready_may_begin_a_link() -> None:
     begins = [kind for kind in range(256) if wire.begins_link(kind)]
     assert begins == [kind for kind, proof in FRAMES.items() if proof is Proof.NOTHING_YET]
     assert begins == [0x01, 0x02]

@@ -13,7 +13,7 @@ from strew.tracker.sharing.shared_nodes import shared_node
 from strew.tracker.state.state import MemoryState
 from strew.tracker.view.known_follower import KnownFollower
 from tests.discovery.announce.makers import peer_id, record
-from tests.tracker.served import KEY
+from tests.tracker.served import tracker_keyring
 
 NODE, SENDER = peer_id(1), peer_id(8)
 NOW_S, THEIR_NOW_S = 5000.0, 1000.0
@@ -21,7 +21,7 @@ NOW_S, THEIR_NOW_S = 5000.0, 1000.0
 
 class Receiver(Tracker):
     def __init__(self):
-        super().__init__(MemoryState(), KEY, lambda: NOW_S, random.Random(1))
+        super().__init__(MemoryState(), tracker_keyring(), lambda: NOW_S, random.Random(1))
         self.adopt(peer_id(9))
         self.exchange.may_be_tracker = {SENDER: True}.get
         self.session, self.number = "", 0
