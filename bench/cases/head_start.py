@@ -12,10 +12,9 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from bench.harness.figures import Figure
-from bench.harness.fleet import KEY, Fleet, Node
+from bench.harness.fleet import Fleet, Node, tls_of
 from bench.harness.processes import Processes
 from bench.harness.scratch import Bench, write_noise
-from strew.api.client.proving import bearer
 from strew.client.push.head_start import LARGE_BYTES
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
@@ -61,6 +60,6 @@ def _until_first_chunk(source: Path, place: Path) -> float:
 
 
 def _has_received(node: Node) -> bool:
-    url, token = f"http://127.0.0.1:{node.port}/metrics", bearer(KEY.viewer_token())
-    with urllib.request.urlopen(urllib.request.Request(url, headers=token)) as answer:
+    url = f"https://127.0.0.1:{node.port}/metrics"
+    with urllib.request.urlopen(url, context=tls_of()) as answer:
         return bool(re.search(rb"(?m)^strew_chunk_bytes_received_total\S* [1-9]", answer.read()))

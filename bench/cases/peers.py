@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from bench.harness.fleet import KEY
+from bench.harness.fleet import tls_of
 from strew.content.bitfield import Bitfield, bits_of, indexes_of
 from strew.content.manifest import Manifest
 from strew.net.encryption.secured import RECORD_BYTES_MAX
@@ -43,7 +43,6 @@ from strew.protocol.codec import (
 from strew.protocol.messages import Join, PlanMember, Role, Wire, swarm_key_of
 from strew.protocol.streams import TREES, Route, Subscribe
 from strew.protocol_number import PROTOCOL
-from strew.security.certificates.keyring import Keyring
 from strew.swarm.push.trees import deal, slice_bytes_for
 
 DEPTH = 10
@@ -162,12 +161,11 @@ class Link:
         threading.Thread(target=self._listen, args=(control.rest,), daemon=True).start()
 
     def _dial(self, port: int, channel: str) -> tuple[ssl.SSLSocket, Handshake]:
-        keyring = Keyring(KEY)
-        connection = keyring.client.wrap_socket(connect(port), server_hostname=keyring.server_name)
+        connection = tls_of(self.node).wrap_socket(connect(port))
         me = (PROTOCOL, self.node, self._epoch, self._session)
         nonce = secrets.token_bytes(32)
         hello = Hello(*me, channel, 0, "", nonce)
-        handshake = Handshake(KEY, hello)
+        handshake = Handshake(hello)
         connection.sendall(handshake.start())
         while not handshake.done:
             if not (received := connection.recv(RECORD_BYTES_MAX)):

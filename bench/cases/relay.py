@@ -25,11 +25,9 @@ from blake3 import blake3
 
 from bench.cases.peers import Frames, runs_of
 from bench.harness.figures import GIB, MIB, Figure
-from bench.harness.fleet import KEY, Fleet
+from bench.harness.fleet import KEY, Fleet, client_of
 from bench.harness.processes import Process, Processes
 from bench.harness.scratch import Bench, write_noise
-from bench.tracker import announce
-from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.net.payload.payload_loops import threads_for
@@ -199,13 +197,10 @@ def start_node(
 
 async def fetch(manifest: Manifest, tracker: int, port: int) -> None:
     """Upload the manifest to the tracker, and let the node fetch the artifact."""
-    asker = await announce.Asker.to(tracker)
-    path, token = f"/api/v1/artifacts/{manifest.id}/manifest", KEY.publish_token()
-    await asker.ask(announce.request("PUT", path, token, manifest.raw))
-    asker.close()
     async with aiohttp.ClientSession() as session:
-        client = NodeClient(session, Address("127.0.0.1", port), KEY)
-        await client.fetch(manifest.id)
+        at_tracker = client_of(session, Address("127.0.0.1", tracker))
+        await at_tracker.put_manifest(manifest.id, manifest.raw)
+        await client_of(session, Address("127.0.0.1", port)).fetch(manifest.id)
 
 
 # --- the floor -----------------------------------------------------------------------------------

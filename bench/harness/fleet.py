@@ -1,31 +1,47 @@
-"""A fleet of real processes on loopback, of profile lab or strict."""
+"""A fleet of real processes on loopback, which has a fleet key."""
 
 import asyncio
+import ssl
 import sys
 import time
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 
 import aiohttp
 
 from bench.harness.figures import GB, GIB
 from bench.harness.processes import Process, Processes
-from strew.agent.trust.hand_made import HandMade
-from strew.api.client.client import HandMadeTls, NodeClient
+from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name
 from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
-from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
-from strew.security.certificates.files import write_private, write_public
-from strew.security.certificates.pem import TlsFiles
+from strew.security.certificates.authority import Authority
+from strew.security.certificates.identity import NODE_HOST, Certified, Enrolment
+from strew.security.certificates.keyring import Keyring
+from strew_experiments.demo.fleet import keyring_of
 
 KEY = FleetKey(bytes(range(32)))
 SETTLE_S = 0.5
 """Pause after the last node has joined, so that its start is not measured."""
 
 PUSH_WITHIN_S = 600.0
+
+
+@cache
+def tls_of(node: str = "", key: FleetKey = KEY) -> ssl.SSLContext:
+    """The TLS context of the machine with this id, or that of a command that publishes."""
+    if not node:
+        return keyring_of(key).client
+    machine = Certified(node, enrolment=Enrolment(int(time.time() * 1000), node))
+    return Keyring(Authority.of_key(key).in_memory(machine, [NODE_HOST])).client
+
+
+def client_of(session: aiohttp.ClientSession, address: Address) -> NodeClient:
+    """A client that has the fleet key."""
+    return NodeClient(session, address, tls=Negotiator(keyring_of(KEY)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,36 +115,6 @@ class Node:
         )
 
 
-class Certificates:
-    """A CA in a folder, for a fleet of profile strict."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._authority = Authority.make(folder, "bench", datetime.now(UTC))
-
-    def files(self, name: str) -> TlsFiles:
-        """A new certificate for a process."""
-        issued = self._authority.issue(name, (), datetime.now(UTC))
-        certificate, key = self._folder / f"{name}.pem", self._folder / f"{name}.key"
-        write_public(certificate, issued.certificate)
-        write_private(key, issued.key)
-        return TlsFiles(self._folder / CERTIFICATE_FILE, certificate, key)
-
-    def environment(self, name: str) -> dict[str, str]:
-        """The settings with which a process called `name` joins the fleet."""
-        files = self.files(name)
-        return {
-            "STREW_PROFILE": "strict",
-            "STREW_TLS_CA": str(files.ca),
-            "STREW_TLS_CERT": str(files.certificate),
-            "STREW_TLS_KEY": str(files.key),
-        }
-
-    def client(self) -> HandMadeTls:
-        """The TLS context for a client in this process."""
-        return HandMadeTls(HandMade(self.files("client"), None).keyring).for_named
-
-
 class Fleet:
     """The tracker and origin, and the nodes that joined it."""
 
@@ -137,7 +123,6 @@ class Fleet:
         processes: Processes,
         folder: Path,
         *,
-        strict: bool = False,
         plain: bool = False,
         python: str = sys.executable,
     ) -> None:
@@ -145,28 +130,16 @@ class Fleet:
         self._python = python
         self._processes = processes
         self._folder = folder
-        self._certificates = Certificates(folder / "tls") if strict else None
-        self._publishing: dict[str, str] = {}
         self.serve = self._strew(
-            "serve", "--listen", "127.0.0.1:0", "--data", str(folder / "serve"), name="serve"
+            "serve", "--listen", "127.0.0.1:0", "--data", str(folder / "serve")
         )
         event = self.serve.wait_for("listening")
         self.address = Address(event["host"], event["port"])
-        if strict:
-            made = self._strew(
-                *("token", "new", "--role", "publish", "--at", str(self.address)),
-                *("--data", str(folder / "serve")),
-                name="token",
-            )
-            token = made.wait_for("result")["token"]
-            self._publishing = {"STREW_TOKEN": token, "STREW_TRUST": event["publisher"]}
         self.push_peak_bytes = 0
         self._nodes_made = 0
 
-    def _strew(self, *arguments: str, name: str) -> Process:
-        environment = {"STREW_FLEET_KEY": KEY.text} | self._publishing | self._plain
-        if self._certificates is not None:
-            environment |= self._certificates.environment(name)
+    def _strew(self, *arguments: str) -> Process:
+        environment = {"STREW_FLEET_KEY": KEY.text} | self._plain
         return self._processes.start(
             self._python, "-m", "strew", *arguments, "--json", **environment
         )
@@ -175,7 +148,7 @@ class Fleet:
         """Run `strew push`. Afterwards the origin has the artifact; with `--wait`, all nodes that
         follow the name have it too."""
         words = ("push", str(path), f"{name}:{tag}", "--at", str(self.address), *more)
-        push = self._strew(*words, name="push")
+        push = self._strew(*words)
         push.ended(PUSH_WITHIN_S)
         self.push_peak_bytes = push.peak_bytes
         artifact = ArtifactId(push.wait_for("result")["artifact"])
@@ -191,7 +164,6 @@ class Fleet:
             *("node", "--listen", "127.0.0.1:0", "--join", str(self.address)),
             *("--follow", f"{name}:*", "--into", str(folder / "into")),
             *("--data", str(folder / "data")),
-            name=name,
         )
         return Node(process, folder / "into", process.wait_for("listening")["port"])
 
@@ -210,11 +182,7 @@ class Fleet:
 
         async def ask() -> tuple[float, Publication]:
             async with aiohttp.ClientSession() as session:
-                certificates = self._certificates
-                tls = certificates.client() if certificates is not None else None
-                client = NodeClient(
-                    session, self.address, KEY, self._publishing.get("STREW_TOKEN", ""), tls=tls
-                )
+                client = client_of(session, self.address)
                 await client.artifact(artifact)  # opens the connection
                 published_s = time.time()
                 return published_s, await client.publish(parse_name(reference), artifact)

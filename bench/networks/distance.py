@@ -17,7 +17,6 @@ from pathlib import Path
 from statistics import median
 
 from bench.networks.packing import KEY, PORT, Pushes
-from strew.content.digest import ArtifactId
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import Bench, Host, open_bench
@@ -56,12 +55,13 @@ async def measure(options: argparse.Namespace, folder: Path) -> None:
             return result
 
         (source := origin.folder / "app").write_bytes(os.urandom(size_bytes))
-        artifact = ArtifactId((await at_origin("push", str(source), "app:1"))["artifact"])
+        await at_origin("push", str(source), "app:1")
         new = ("token", "new", "--role=read", "--scope=app:*", f"--data={origin.folder / 'serve'}")
         token = f"STREW_TOKEN={(await at_origin(*new))['token']}"
-        url = f"http://{at}/files/{artifact}/app?token={KEY.read_token(artifact)}"
+        url = (await at_origin("show", "app:1", "--url"))["url"]
+        curl = ("curl", "--silent", "--fail", "--noproxy", "*", "--insecure")
         commands = {
-            "curl": ("curl", "--silent", "--fail", "--noproxy", "*", "-o", str(target), url),
+            "curl": (*curl, "-o", str(target), url),
             "start": (*STREW, "get", "--help"),
             "get": (token, *STREW, "get", "app:1", "--at", at, "-o", str(target), "--json"),
         }

@@ -1,9 +1,9 @@
 """A tracker's capacity: announces a second, and the CPU time of a waiting fleet.
 
-    python bench/tracker/announce.py [--nodes 1000] [--announces 10000] [--idle-s 30] [--json]
+    python -m bench.tracker.announce [--nodes 1000] [--announces 10000] [--idle-s 30] [--json]
 
-This process sends requests to a real tracker (own process, SQLite state, loopback TCP) over
-keep-alive connections. Figures:
+This process sends requests to a real `strew serve` on loopback. Each node has a certificate and a
+keep-alive connection of its own. Figures:
 
 * announces per second, and the time from request to response (p50 and p99): for idle nodes, and for
   nodes that want peers in a swarm of all nodes (24 peers in each response);
@@ -16,10 +16,8 @@ import argparse
 import asyncio
 import json
 import os
-import random
 import resource
-import subprocess
-import sys
+import ssl
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -29,16 +27,16 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
+from bench.harness.fleet import KEY, tls_of
+from bench.harness.processes import Processes
 from strew.api.formats.values import PublishRequest
 from strew.content.chunker import AVERAGE_BYTES_MAX, AVERAGE_BYTES_MIN, ChunkerParams
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Announce, Holding, encode
-from strew.fleet_key import FleetKey
 from strew.protocol.messages import PeerId
 from strew_experiments.demo.measure import cpu_s
 
-KEY = FleetKey(bytes(32))
 CONNECTIONS = 16
 """Announces in flight at the same time."""
 ANNOUNCES_PER_NODE = 5
@@ -49,45 +47,13 @@ IDLE_EVERY_S = 30.0
 # --- the tracker's process ----------------------------------------------------------------------
 
 
-async def serve(folder: Path) -> None:
-    """Run a tracker on a free loopback port; prints the port, ends when stdin does."""
-    from aiohttp import web
-
-    from strew.api.server.server import application
-    from strew.tracker.service import Tracker
-    from strew.tracker.state.clock import SteadyClock
-    from strew.tracker.state.sqlite import SqliteState
-
-    state = SqliteState(folder / "tracker.db")
-    tracker = Tracker(state, KEY, SteadyClock(), random.Random(1))
-    handlers = tracker.handlers()
-    app = application(tracker.gate, handlers, tracker.running, tracker.feed)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0, backlog=1024)
-    await site.start()
-    print(runner.addresses[0][1], flush=True)
-    await asyncio.to_thread(sys.stdin.read)
-    await runner.cleanup()
-    state.close()
-
-
 @contextmanager
-def tracker_process() -> Iterator[tuple[int, int]]:
-    """Run a tracker in a process of its own; returns process id and port."""
-    with tempfile.TemporaryDirectory() as folder:
-        command = [sys.executable, __file__, "--serve", folder]
-        environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-        with subprocess.Popen(
-            command,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            env=environment,
-        ) as process:
-            assert process.stdin is not None and process.stdout is not None
-            yield process.pid, int(process.stdout.readline())
-            process.stdin.close()
+def tracker_process(*flags: str) -> Iterator[tuple[int, int]]:
+    """Run `strew serve` with the fleet key; returns process id and port."""
+    with tempfile.TemporaryDirectory() as folder, Processes(Path(folder)) as processes:
+        words = ("serve", "--listen=127.0.0.1:0", f"--data={folder}/serve", "--json", *flags)
+        serve = processes.python("-m", "strew", *words, STREW_FLEET_KEY=KEY.text)
+        yield serve.pid, int(serve.wait_for("listening")["port"])
 
 
 def rss_bytes(pid: int) -> int:
@@ -99,10 +65,10 @@ def rss_bytes(pid: int) -> int:
 # --- requests -----------------------------------------------------------------------------------
 
 
-def request(method: str, path: str, token: str, body: bytes = b"", *, close: bool = False) -> bytes:
+def request(method: str, path: str, body: bytes = b"", *, close: bool = False) -> bytes:
     """A request as bytes."""
     head = (
-        f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {token}\r\n"
+        f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n"
         f"Content-Length: {len(body)}\r\n{'Connection: close' if close else 'Accept: */*'}\r\n\r\n"
     )
     return head.encode() + body
@@ -117,23 +83,28 @@ class Refusal(Exception):
 
 
 class Asker:
-    """A keep-alive connection for one request at a time. It is opened again if it ended."""
+    """A keep-alive connection for one request after the other. It is opened again if it ended."""
 
-    def __init__(self, host: str, port: int) -> None:
-        self._address = host, port
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext) -> None:
+        self._address, self._tls = (host, port), tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._free = asyncio.Lock()
 
     @classmethod
-    async def to(cls, port: int) -> "Asker":
-        """Connect to a port on loopback."""
-        asker = cls("127.0.0.1", port)
-        asker._streams = await asyncio.open_connection(*asker._address)
+    async def to(cls, port: int, number: int | None = None) -> "Asker":
+        """Connect to a port on loopback: as node `number`, or as a command."""
+        asker = cls("127.0.0.1", port, tls_of("" if number is None else peer_of(number)))
+        asker._streams = await asyncio.open_connection(*asker._address, ssl=asker._tls)
         return asker
 
     async def ask(self, message: bytes) -> bytes:
         """The body of the response. Refusal; ConnectionError without a response."""
+        async with self._free:
+            return await self._ask(message)
+
+    async def _ask(self, message: bytes) -> bytes:
         if self._streams is None or self._streams[0].at_eof():
-            self._streams = await asyncio.open_connection(*self._address)
+            self._streams = await asyncio.open_connection(*self._address, ssl=self._tls)
         reader, writer = self._streams
         try:
             writer.write(message)
@@ -155,33 +126,65 @@ class Asker:
             self._streams = None
 
 
+def peer_of(number: int) -> PeerId:
+    """The id of node `number`."""
+    return PeerId(f"{number:032x}")
+
+
+def host_of(number: int) -> str:
+    """The address of node `number`. RFC 2544 gives 198.18.0.0/15 to benchmarks, so no machine can be
+    dialled there."""
+    return f"198.{18 + (number >> 16)}.{number >> 8 & 255}.{number & 255}"
+
+
 def announce_of(number: int, **fields: object) -> bytes:
     """An announce of node `number`."""
-    values = {"port": 7301, "follows": ("app:*",), **fields}
-    node = PeerId(f"{number:032x}")
-    return encode(Announce(node=node, **values))  # type: ignore[arg-type]
+    values = {"host": host_of(number), "port": 7301, "follows": ("app:*",), **fields}
+    return encode(Announce(node=peer_of(number), **values))  # type: ignore[arg-type]
 
 
-async def announces(port: int, bodies: list[bytes]) -> dict[str, float]:
-    """Send all announces over CONNECTIONS connections; returns rate and response times."""
-    token = KEY.node_token()
-    waiting = [request("POST", "/api/v1/announce", token, body) for body in reversed(bodies)]
+async def announce_once(port: int, number: int, **fields: object) -> bytes:
+    """Announce node `number` over a new connection; returns the handout."""
+    asker = await Asker.to(port, number)
+    body = announce_of(number, **fields)
+    handout = await asker.ask(request("POST", "/api/v1/announce", body, close=True))
+    asker.close()
+    return handout
+
+
+async def open_events(port: int, number: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open the event stream of node `number`."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls_of(peer_of(number)))
+    writer.write(request("GET", "/api/v1/events?kinds=publication"))
+    await reader.readuntil(b"event: open\n")
+    return reader, writer
+
+
+async def announces(port: int, pid: int, bodies: list[bytes], rounds: int) -> dict[str, float]:
+    """Send the announce of each node `rounds` times, CONNECTIONS at a time. Returns the rate, the
+    response times and the tracker's CPU time, all without the TLS handshakes."""
+    askers = [await Asker.to(port, number) for number in range(len(bodies))]
+    messages = [request("POST", "/api/v1/announce", body) for body in bodies]
+    waiting = list(zip(askers, messages, strict=True)) * rounds
     times_s: list[float] = []
 
     async def work() -> None:
-        asker = await Asker.to(port)
         while waiting:
-            message = waiting.pop()
+            asker, message = waiting.pop()
             started = time.perf_counter()
             await asker.ask(message)
             times_s.append(time.perf_counter() - started)
-        asker.close()
 
+    before_s = cpu_s([pid])
     started = time.perf_counter()
     await asyncio.gather(*(work() for _ in range(CONNECTIONS)))
     seconds = time.perf_counter() - started
+    spent_s = cpu_s([pid]) - before_s
+    for asker in askers:
+        asker.close()
     times_s.sort()
     return {
+        "cpu_s_per_1000": spent_s * 1000 / len(times_s),
         "announces_per_s": len(times_s) / seconds,
         "p50_s": times_s[len(times_s) // 2],
         "p99_s": times_s[len(times_s) * 99 // 100],
@@ -220,14 +223,12 @@ async def publish(port: int, manifest: Manifest, origin: int) -> float:
     """Upload the manifest, announce an origin that has the artifact, and publish it as app:NAME.
     Returns the time of the last request."""
     asker = await Asker.to(port)
-    token = KEY.publish_token()
     upload = f"/api/v1/artifacts/{manifest.id}/manifest"
-    await asker.ask(request("PUT", upload, token, manifest.raw))
-    body = announce_of(origin, holdings=(holding_all(manifest),))
-    await asker.ask(request("POST", "/api/v1/announce", KEY.node_token(), body))
+    await asker.ask(request("PUT", upload, manifest.raw))
+    await announce_once(port, origin, holdings=(holding_all(manifest),))
     named = msgspec.json.encode(PublishRequest(manifest.id))
     requested_at = time.perf_counter()
-    await asker.ask(request("PUT", f"/api/v1/names/app/{manifest.name}", token, named))
+    await asker.ask(request("PUT", f"/api/v1/names/app/{manifest.name}", named))
     asker.close()
     return requested_at
 
@@ -239,9 +240,7 @@ async def measure_announces(nodes: int, count: int) -> dict[str, object]:
     """Announces per second, of idle nodes and of nodes that want peers."""
     rounds = min(ANNOUNCES_PER_NODE, max(1, count // nodes))
     with tracker_process() as (pid, port):
-        before_s = cpu_s([pid])
-        idle = await announces(port, [announce_of(n) for _ in range(rounds) for n in range(nodes)])
-        idle["cpu_s_per_1000"] = (cpu_s([pid]) - before_s) * 1000 / (rounds * nodes)
+        idle = await announces(port, pid, [announce_of(n) for n in range(nodes)], rounds)
     with tracker_process() as (pid, port):
         manifest = manifest_of("v1")
         await publish(port, manifest, nodes)
@@ -250,11 +249,8 @@ async def measure_announces(nodes: int, count: int) -> dict[str, object]:
             announce_of(n, holdings=(has_none,), wants=(manifest.id,), follows=())
             for n in range(nodes)
         ]
-        await announces(port, bodies)
-        before_s = cpu_s([pid])
-        wanting = await announces(port, bodies * (rounds - 1 or 1))
-        spent_s = cpu_s([pid]) - before_s
-        wanting["cpu_s_per_1000"] = spent_s * 1000 / (len(bodies) * (rounds - 1 or 1))
+        await announces(port, pid, bodies, 1)
+        wanting = await announces(port, pid, bodies, rounds - 1 or 1)
     return {"idle": idle, "wanting": wanting}
 
 
@@ -262,27 +258,15 @@ async def measure_waiting(nodes: int, period_s: float) -> dict[str, object]:
     """CPU share of a tracker while `nodes` wait, then one publication to all of them."""
     heard_at: list[float] = []
 
-    async def listen(port: int, opened: asyncio.Event) -> None:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(request("GET", "/api/v1/events?kinds=publication", KEY.node_token()))
-        await reader.readuntil(b"event: open\n")
-        opened.set()
+    async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"event: publication\n")
         heard_at.append(time.perf_counter())
         writer.close()
 
-    async def announce_once(port: int, number: int) -> None:
-        asker = await Asker.to(port)
-        path, token = "/api/v1/announce", KEY.node_token()
-        await asker.ask(request("POST", path, token, announce_of(number), close=True))
-        asker.close()
-
     with tracker_process() as (pid, port):
         listeners = []
         for number in range(nodes):
-            opened = asyncio.Event()
-            listeners.append(asyncio.create_task(listen(port, opened)))
-            await opened.wait()
+            listeners.append(asyncio.create_task(listen(*await open_events(port, number))))
             await announce_once(port, number)
         before_s, started = cpu_s([pid]), time.perf_counter()
         sent = 0
@@ -337,9 +321,7 @@ def main() -> None:
     parser.add_argument("--announces", type=int, default=5000)
     parser.add_argument("--idle-s", type=float, default=30.0)
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--serve", type=Path, help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    asyncio.run(serve(options.serve) if options.serve else run(options))
+    asyncio.run(run(parser.parse_args()))
 
 
 if __name__ == "__main__":

@@ -22,8 +22,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from bench.harness.fleet import KEY, tls_of
 from bench.harness.processes import Process, Processes
-from bench.tracker.announce import KEY, Asker, announce_of, request
+from bench.tracker.announce import Asker, announce_of, open_events, peer_of, request
 
 ASK_EVERY_S = 0.02
 
@@ -72,25 +73,27 @@ async def slow_heads(port: int, count: int) -> None:
     await attack
 
 
-async def ask_once(port: int, message: bytes) -> float:
+async def ask_once(port: int, number: int, message: bytes) -> float:
     """Response time of a normal request over a connection of its own."""
     started_s = time.perf_counter()
-    asker = await Asker.to(port)
+    asker = await Asker.to(port, number)
     await asker.ask(message)
     asker.close()
     return time.perf_counter() - started_s
 
 
 async def paced(port: int, messages: list[bytes], every_s: float) -> list[float]:
-    """Send requests at a fixed interval, without waiting for responses; returns the sorted response
-    times."""
+    """Send requests at a fixed interval, each as another node and without waiting for responses;
+    returns the sorted response times."""
+    for number in range(len(messages)):
+        tls_of(peer_of(number))  # it is kept, and takes longer than the interval
     started_s = time.perf_counter()
     asks = []
     for number, message in enumerate(messages):
         wait_s = started_s + number * every_s - time.perf_counter()
         if wait_s > 0:
             await asyncio.sleep(wait_s)
-        asks.append(asyncio.ensure_future(ask_once(port, message)))
+        asks.append(asyncio.ensure_future(ask_once(port, number, message)))
     return sorted(await asyncio.gather(*asks))
 
 
@@ -102,7 +105,7 @@ def measure_slow_heads(
     port: int, processes: Processes, options: argparse.Namespace
 ) -> dict[str, float]:
     """Normal requests with and without the attack, in turns."""
-    message = request("GET", "/api/v1/names", KEY.node_token(), close=True)
+    message = request("GET", "/api/v1/names", close=True)
     asyncio.run(paced(port, [message] * WARM_ASKS, ASK_EVERY_S))
     idle_s: list[float] = []
     attacked_s: list[float] = []
@@ -128,18 +131,13 @@ def measure_slow_heads(
 
 async def measure_announces(port: int) -> dict[str, float]:
     """1000 announces within a second, with 200 open event streams."""
-    streams = []
-    for _ in range(STREAMS):
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(request("GET", "/api/v1/events?kinds=publication", KEY.node_token()))
-        await reader.readuntil(b"event: open\n")
-        streams.append(writer)
+    streams = [await open_events(port, AGENTS + number) for number in range(STREAMS)]
     messages = [
-        request("POST", "/api/v1/announce", KEY.node_token(), announce_of(number), close=True)
+        request("POST", "/api/v1/announce", announce_of(number), close=True)
         for number in range(AGENTS)
     ]
     times_s = await paced(port, messages, 1.0 / AGENTS)
-    for writer in streams:
+    for _, writer in streams:
         writer.close()
     return {"announce_p50_s": quantile(times_s, 0.5), "announce_p99_s": quantile(times_s, 0.99)}
 

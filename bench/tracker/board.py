@@ -23,12 +23,13 @@ import time
 
 import msgspec
 
+from bench.harness.fleet import tls_of
 from bench.tracker.announce import (
-    KEY,
     Asker,
-    announce_of,
+    announce_once,
     holding_all,
     manifest_of,
+    peer_of,
     publish,
     request,
     rss_bytes,
@@ -36,7 +37,6 @@ from bench.tracker.announce import (
 )
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
-from strew.protocol.messages import PeerId
 from strew.telemetry.protocol import (
     LinkTelemetry,
     SwarmTelemetry,
@@ -47,7 +47,7 @@ from strew.telemetry.protocol import (
 from strew_experiments.demo.measure import cpu_s
 
 CONNECTIONS = 32
-"""Messages in flight at the same time. Real nodes have a connection each."""
+"""Messages in flight at the same time."""
 
 NEIGHBOURS = 40
 """Neighbours of each machine, as in a fleet of this size."""
@@ -112,27 +112,24 @@ class Senders:
             elapsed_s=elapsed_s,
         )
         links = tuple(
-            LinkTelemetry(PeerId(f"{rng.randint(1, self.nodes):032x}"), got // 99, got // 98)
+            LinkTelemetry(peer_of(rng.randint(1, self.nodes)), got // 99, got // 98)
             for _ in range(NEIGHBOURS)
         )
-        telemetry = Telemetry(
-            node=PeerId(f"{number:032x}"), at_s=time.time(), swarms=(swarm,), links=links
-        )
+        telemetry = Telemetry(node=peer_of(number), at_s=time.time(), swarms=(swarm,), links=links)
         return encode_telemetry(telemetry)
 
     async def send(self, port: int) -> None:
         """Send telemetry at the interval that the tracker sets, until cancelled."""
         due = [(number / self.nodes, number) for number in range(1, self.nodes + 1)]
         heapq.heapify(due)
-        token = KEY.node_token()
+        askers = {number: Asker("127.0.0.1", port, tls_of(peer_of(number))) for _, number in due}
 
         async def work() -> None:
-            asker = await Asker.to(port)
             while True:
                 due_s, number = heapq.heappop(due)
                 await asyncio.sleep(max(0.0, due_s - (time.monotonic() - self._began_s)))
                 body = self.message(number)
-                answer = await asker.ask(request("POST", "/api/v1/telemetry", token, body))
+                answer = await askers[number].ask(request("POST", "/api/v1/telemetry", body))
                 wanted = msgspec.json.decode(answer, type=TelemetryWanted)
                 self.messages += 1
                 self.bytes += len(body)
@@ -156,16 +153,16 @@ class Viewer:
         asker = await Asker.to(self._port)
         began_s = time.monotonic()
         path = f"/api/v1/swarms/{self._artifact}/board"
-        body = await asker.ask(request("GET", path, KEY.viewer_token()))
+        body = await asker.ask(request("GET", path))
         seconds = time.monotonic() - began_s
         asker.close()
         return len(body), seconds
 
     async def watch(self) -> None:
         """Count the bytes and events of the stream, until cancelled."""
-        reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port, ssl=tls_of())
         path = f"/api/v1/events?kinds=board&artifact={self._artifact}"
-        writer.write(request("GET", path, KEY.viewer_token()))
+        writer.write(request("GET", path))
         while piece := await reader.read(1 << 16):
             self.bytes += len(piece)
             self.events += piece.count(b"event: board")
@@ -174,14 +171,12 @@ class Viewer:
 async def announce_all(port: int, manifest: Manifest, nodes: int) -> None:
     """Announce all nodes in turn until cancelled, because a tracker forgets nodes whose lease ends,
     with their telemetry. The last one is the origin."""
-    asker = await Asker.to(port)
     whole = holding_all(manifest)
     while True:
         for number in range(1, nodes + 2):
             await asyncio.sleep(ANNOUNCE_EVERY_S / nodes)
             holdings = (whole,) if number > nodes else ()
-            body = announce_of(number, zone=f"rack{number % ZONES}", holdings=holdings)
-            await asker.ask(request("POST", "/api/v1/announce", KEY.node_token(), body))
+            await announce_once(port, number, zone=f"rack{number % ZONES}", holdings=holdings)
 
 
 async def measured(nodes: int, chunks: int, seconds: float) -> dict[str, float]:

@@ -2,6 +2,7 @@
 
     STREW_FLEET_KEY=... python -m bench.tracker.crowd --at 127.0.0.1:7300 --nodes 1000 --size 5GB
 
+The tracker must have that fleet key, with which each machine gets its certificate.
 With several trackers in `--at` each machine announces to one of them.
 
 For measurements of the tracker, and to see the dashboard of a large fleet. The transfer is
@@ -26,6 +27,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
+from bench.harness.fleet import tls_of
 from bench.tracker.announce import Asker, Refusal, manifest_of, request
 from bench.tracker.playing import FOLLOWS, Player, Playing
 from bench.tracker.spread import LINE_S, Broken, Spread, kept
@@ -58,24 +60,11 @@ SPREADS = Path("build/crowd")
 Task = Callable[[], Awaitable[None]]
 
 
-class Line(Asker):
-    """A machine's connection to its tracker, for one request after the other."""
-
-    def __init__(self, host: str, port: int) -> None:
-        super().__init__(host, port)
-        self._free = asyncio.Lock()
-
-    async def ask(self, message: bytes) -> bytes:
-        async with self._free:
-            return await super().ask(message)
-
-
 class Crowd:
     """Plays a spread; `tally` counts what was asked and answered."""
 
     def __init__(self, options: argparse.Namespace, key: FleetKey, spread: Spread) -> None:
         self.options = options
-        self.key = key
         self.spread = spread
         self.manifest = manifest_of(parse_name(options.name).name, spread.recorded.lengths)
         pace = options.rate / spread.recorded.rate_bytes_per_s
@@ -94,9 +83,11 @@ class Crowd:
         self._began_s = 0.0
         trackers = [address.rpartition(":") for address in options.at.split(",")]
         self._lines = [
-            Line(host, int(port))
-            for (host, _, port), _ in zip(cycle(trackers), self.playing.players, strict=False)
+            Asker(host, int(port), tls_of(player.id, key))
+            for (host, _, port), player in zip(cycle(trackers), self.playing.players, strict=False)
         ]
+        host, _, port = trackers[0]
+        self._publisher = Asker(host, int(port), tls_of("", key))
 
     # --- the course ------------------------------------------------------------------------------
 
@@ -111,7 +102,7 @@ class Crowd:
             self.close()
 
     def close(self) -> None:
-        for line in self._lines:
+        for line in (*self._lines, self._publisher):
             line.close()
 
     async def join(self) -> None:
@@ -127,15 +118,15 @@ class Crowd:
 
     async def publish(self) -> Publication:
         """Begin the transfer."""
-        line, token, manifest = self._lines[0], self.key.publish_token(), self.manifest
+        line, manifest = self._publisher, self.manifest
         path = f"/api/v1/artifacts/{manifest.id}/manifest"
-        await line.ask(request("PUT", path, token, manifest.raw))
+        await line.ask(request("PUT", path, manifest.raw))
         origin = self.playing.players[0]
         await self._announce(origin, encode(self.playing.announce(origin)))
         name = parse_name(self.options.name)
         body = msgspec.json.encode(PublishRequest(manifest.id))
         path = f"/api/v1/names/{name.name}/{name.tag}"
-        answer = await line.ask(request("PUT", path, token, body))
+        answer = await line.ask(request("PUT", path, body))
         return msgspec.json.decode(answer, type=Publication)
 
     async def transfer(self) -> None:
@@ -207,7 +198,7 @@ class Crowd:
     # --- what one machine asks -------------------------------------------------------------------
 
     def _post(self, what: str, body: bytes) -> bytes:
-        return request("POST", f"/api/v1/{what}", self.key.node_token(), body)
+        return request("POST", f"/api/v1/{what}", body)
 
     def _announcing(self, player: Player, once: bool) -> Task | None:
         """Its next announce, and after it the one that the tracker wants."""

@@ -29,6 +29,7 @@ from typing import Any
 from playwright.async_api import Browser, Page, async_playwright
 
 from bench.harness.figures import MIB, surroundings
+from bench.harness.fleet import KEY
 from bench.harness.processes import Processes
 
 MARKS = {"first_paint_s": 1.0, "frames_per_s": 10.0, "private_mib": 150.0}
@@ -65,10 +66,10 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     """All figures of one run."""
     with tempfile.TemporaryDirectory() as folder, Processes(Path(folder)) as processes:
         words = ("serve", "--listen", "127.0.0.1:0", "--data", f"{folder}/serve", "--json")
-        serve = processes.python("-m", "strew", *words)
+        serve = processes.python("-m", "strew", *words, STREW_FLEET_KEY=KEY.text)
         listening = serve.wait_for("listening")
         root, _, token = str(listening["dashboard"]).partition("#token=")
-        os.environ["STREW_FLEET_KEY"] = (Path(folder) / "serve/fleet.key").read_text().strip()
+        os.environ["STREW_FLEET_KEY"] = KEY.text
         crowd = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "bench.tracker.crowd", "--at", root.split("/")[2]),
             *("--nodes", str(options.nodes), "--seconds", str(options.seconds)),

@@ -15,6 +15,7 @@ import json
 import os
 import random
 import signal
+import ssl
 import statistics
 import sys
 import tempfile
@@ -28,6 +29,7 @@ from pathlib import Path
 from bench.harness.figures import MIB
 from bench.harness.fleet import KEY
 from bench.harness.processes import Ended, Process, Processes
+from strew.security.certificates.own import files_in
 
 NODES = 3
 KEEP = "3"
@@ -88,6 +90,12 @@ class Releasing:
         )
         listening = self.tracker.wait_for("listening")
         self._at, self._trust = f"127.0.0.1:{listening['port']}", listening["publisher"]
+        making = self._strew(
+            "token", "new", "--role=read", f"--at={self._at}", f"--data={folder}/tracker"
+        )
+        self._token = making.wait_for("result")["token"]
+        processes.stop(making)
+        self._tls = ssl.create_default_context(cafile=files_in(folder / "tracker").ca)
         self._ports = [0] * NODES
         self._nodes = [self._start_node(number) for number in range(NODES)]
 
@@ -153,9 +161,11 @@ class Releasing:
 
     def read(self) -> None:
         """Ask what Prometheus and the dashboard ask."""
-        with closing(http.client.HTTPConnection(self._at, timeout=60)) as connection:
+        with closing(
+            http.client.HTTPSConnection(self._at, timeout=60, context=self._tls)
+        ) as connection:
             for path in READ:
-                token = {"Authorization": f"Bearer {KEY.viewer_token()}"}
+                token = {"Authorization": f"Bearer {self._token}"}
                 connection.request("GET", path, headers=token)
                 (answer := connection.getresponse()).read()
                 self.counts["read" if answer.status == 200 else "unexpected"] += 1

@@ -8,6 +8,7 @@ import random
 from collections import deque
 from collections.abc import Iterator
 
+from bench.tracker.announce import host_of
 from bench.tracker.spread import Spread
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -41,8 +42,7 @@ class Player:
         recorded = crowd.spread.recorded
         self.number = number
         self.id = PeerId(f"{random.Random(f'{recorded.seed} {number}').getrandbits(128):032x}")
-        # RFC 2544 gives 198.18.0.0/15 to benchmarks: no machine can be dialled there
-        self.host = f"198.{18 + (number >> 16)}.{number >> 8 & 255}.{number & 255}"
+        self.host = host_of(number)
         self.rack = 0 if number == 0 else (number - 1) % recorded.racks
         self.zone = f"rack{self.rack}" if recorded.racks > 1 else ""
         self.kind = recorded.broken.kind(number) if number else ""

@@ -10,29 +10,24 @@ Needs PostgreSQL's programs; the server runs in a temporary folder.
 import argparse
 import asyncio
 import json
-import logging
 import resource
-import secrets
-import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 
+from bench.harness.fleet import tls_of
 from bench.tracker.announce import (
-    KEY,
-    Asker,
     announce_of,
+    announce_once,
     announces,
     manifest_of,
+    peer_of,
     publish,
     request,
     rss_bytes,
+    tracker_process,
 )
-from strew.discovery.announce.protocol import Announce, decode_handout, encode
-from strew.protocol.messages import PeerId
+from strew.discovery.announce.protocol import decode_handout
 from strew_experiments.demo.measure import cpu_s
 from tests.support.postgres import server
 
@@ -42,50 +37,9 @@ CONNECTING = 50
 HEARD_WITHIN_S = 60.0
 
 
-async def serve(folder: Path, url: str) -> None:
-    """Run a tracker on a free loopback port; prints the port, ends when stdin does."""
-    from aiohttp import web
-
-    from strew.agent.data_folder import open_tracker
-    from strew.api.server.server import application
-
-    logging.basicConfig()
-    with ExitStack() as stack:
-        database = None
-        if url:
-            from strew.tracker.postgres.database import Database
-
-            database = Database(url)
-            stack.callback(database.close)
-        async with open_tracker(folder, KEY, database=database) as tracker:
-            app = application(tracker.gate, tracker.handlers(), tracker.running, tracker.feed)
-            runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
-            await runner.setup()
-            site = web.TCPSite(runner, "127.0.0.1", 0, backlog=4096)
-            await site.start()
-            port = runner.addresses[0][1]
-            own = PeerId(secrets.token_hex(16))
-            tracker.adopt(own)
-            asker = await Asker.to(port)
-            body = encode(Announce(node=own, port=port))
-            await asker.ask(request("POST", "/api/v1/announce", KEY.node_token(), body))
-            asker.close()
-            print(port, flush=True)
-            await asyncio.to_thread(sys.stdin.read)
-            await runner.cleanup()
-
-
-@contextmanager
-def tracker(url: str) -> Iterator[tuple[int, int]]:
+def tracker(url: str) -> AbstractContextManager[tuple[int, int]]:
     """A tracker in a process of its own: (process id, port). Without `url` its state is SQLite."""
-    with tempfile.TemporaryDirectory() as folder:
-        command = [sys.executable, "-m", "bench.tracker.trackers", "--serve", folder, "--url", url]
-        with subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-        ) as process:
-            assert process.stdin is not None and process.stdout is not None
-            yield process.pid, int(process.stdout.readline())
-            process.stdin.close()
+    return tracker_process(*([f"--state={url}"] if url else []))
 
 
 def family(pid: int) -> list[int]:
@@ -104,7 +58,7 @@ class Listener(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         path = "/api/v1/events?kinds=publication"
-        transport.write(request("GET", path, KEY.node_token()))
+        transport.write(request("GET", path))
 
     def data_received(self, data: bytes) -> None:
         _, found, rest = data.partition(b'"stream":"')
@@ -146,18 +100,16 @@ class Players:
         loop = asyncio.get_running_loop()
         heard = loop.create_future()
         transport, _ = await loop.create_connection(
-            lambda: Listener(opened, heard), "127.0.0.1", port
+            lambda: Listener(opened, heard), "127.0.0.1", port, ssl=tls_of(peer_of(number))
         )
         self.heard_at.append(await heard)
         self._open.append(transport)  # closing it now would delay the others
 
     async def announce(self, number: int) -> None:
         """As a node does while nothing happens."""
-        asker = await Asker.to(self.ports[number % len(self.ports)])
-        body = announce_of(number, stream=self._streams[number])
-        ask = request("POST", "/api/v1/announce", KEY.node_token(), body, close=True)
-        self.interval_s = decode_handout(await asker.ask(ask)).interval_s
-        asker.close()
+        port = self.ports[number % len(self.ports)]
+        handout = await announce_once(port, number, stream=self._streams[number])
+        self.interval_s = decode_handout(handout).interval_s
 
     async def idle(self, seconds: float) -> int:
         """Let time pass; returns the number of announces."""
@@ -219,9 +171,8 @@ async def compare(count: int) -> dict[str, object]:
         for name, url in (("sqlite", ""), ("postgres", database.url())):
             with tracker(url) as (pid, port):
                 bodies = [announce_of(number) for number in range(count)]
-                before_s = cpu_s([pid])
-                await announces(port, bodies * 3)
-                found[f"{name}_announces_per_cpu_s"] = 3 * count / (cpu_s([pid]) - before_s)
+                cpu_s_per_1000 = (await announces(port, pid, bodies, 3))["cpu_s_per_1000"]
+                found[f"{name}_announces_per_cpu_s"] = 1000 / cpu_s_per_1000
                 everybody = [pid, *(family(database.pid) if url else ())]
                 before_s = cpu_s(everybody)
                 for number in range(100):
@@ -238,14 +189,9 @@ def main() -> None:
     parser.add_argument("--compare", action="store_true", help="PostgreSQL with SQLite instead")
     parser.add_argument("--transfer", action="store_true", help="players in a transfer instead")
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--serve", type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("--url", default="", help=argparse.SUPPRESS)
     options = parser.parse_args()
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    if options.serve:
-        asyncio.run(serve(options.serve, options.url))
-        return
     if options.compare:
         figures = asyncio.run(compare(options.nodes))
     elif options.transfer:

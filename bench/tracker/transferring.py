@@ -20,7 +20,8 @@ from typing import Any
 
 import msgspec
 
-from bench.tracker.announce import KEY, Asker, request, rss_bytes
+from bench.harness.fleet import KEY, tls_of
+from bench.tracker.announce import Asker, request, rss_bytes
 from bench.tracker.crowd import SPREADS, Crowd
 from bench.tracker.spread import LINE_S, Broken, kept, side_by_side
 from bench.tracker.trackers import Listener, family, tracker
@@ -42,27 +43,29 @@ SETTLED_WITHIN_S = 20.0
 # --- event streams ------------------------------------------------------------------------------
 
 
-async def listen(ports: Sequence[int], count: int) -> None:
-    """Open event streams, print their ids, and hold them until stdin ends."""
+async def listen(ports: Sequence[int], nodes: Sequence[str]) -> None:
+    """Open the event streams of these nodes, print their ids, and hold them until stdin ends."""
     loop = asyncio.get_running_loop()
     held, ids = [], []
-    for number in range(count):
+    for number, node in enumerate(nodes):
         opened = loop.create_future()
         listener = partial(Listener, opened, loop.create_future())
         port = ports[number % len(ports)]
-        held.append(await loop.create_connection(listener, "127.0.0.1", port))
+        held.append(await loop.create_connection(listener, "127.0.0.1", port, ssl=tls_of(node)))
         ids.append(await opened)
     print(*ids, flush=True)
     await asyncio.to_thread(sys.stdin.read)
 
 
 @contextmanager
-def listeners(ports: Sequence[int], count: int) -> Iterator[list[str]]:
+def listeners(ports: Sequence[int], nodes: Sequence[str]) -> Iterator[list[str]]:
     """Open event streams in a process of their own, as one process may not have so many
     connections; returns their ids."""
-    command = [sys.executable, "-m", "bench.tracker.transferring", str(count), *map(str, ports)]
+    command = [sys.executable, "-m", "bench.tracker.transferring", *map(str, ports)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdin is not None and process.stdout is not None
+        process.stdin.write(f"{' '.join(nodes)}\n".encode())
+        process.stdin.flush()
         yield process.stdout.readline().decode().split()
         process.stdin.close()
 
@@ -73,7 +76,7 @@ def listeners(ports: Sequence[int], count: int) -> Iterator[list[str]]:
 async def status(port: int, artifact: str) -> SwarmSummary:
     """The state of a transfer at a tracker, as `strew status` shows it."""
     asker = await Asker.to(port)
-    ask = request("GET", f"/api/v1/swarms/{artifact}", KEY.viewer_token())
+    ask = request("GET", f"/api/v1/swarms/{artifact}")
     report = msgspec.json.decode(await asker.ask(ask), type=SwarmReport)
     asker.close()
     return report.summary
@@ -163,7 +166,7 @@ async def measure(nodes: int, trackers: int, seconds: float) -> dict[str, Any]:
         pids, ports = [pid for pid, _ in running], [port for _, port in running]
         crowd = crowd_of(ports, nodes, seconds)
         players = crowd.playing.players
-        streams = stack.enter_context(listeners(ports, len(players)))
+        streams = stack.enter_context(listeners(ports, [player.id for player in players]))
         for player, stream in zip(players, streams, strict=True):
             player.stream = stream
         await crowd.join()
@@ -207,4 +210,4 @@ async def measure(nodes: int, trackers: int, seconds: float) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    asyncio.run(listen([int(port) for port in sys.argv[2:]], int(sys.argv[1])))
+    asyncio.run(listen([int(port) for port in sys.argv[1:]], sys.stdin.readline().split()))

@@ -13,15 +13,18 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import aiohttp
-from aiohttp import hdrs
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.client.fleet.waiting import retrying
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
 from strew.fleet_key import SECRET_BYTES, FleetKey
+from strew.security.certificates.authority import Authority
+from strew.security.certificates.identity import USER_DIGITS, Certified
+from strew.security.certificates.keyring import Keyring
 from strew.settings.quantity import exact_rate
 from strew.store.disk import DiskStore
 from strew.tasks import Step, Tasks, stoppable, together
@@ -53,15 +56,25 @@ class DemoMember:
     address: Address
 
 
+def keyring_of(key: FleetKey) -> Keyring:
+    """The keyring of a command that has the fleet key."""
+    command = Certified(secrets.token_hex(USER_DIGITS // 2), publishes=True)
+    return Keyring(Authority.of_key(key).in_memory(command))
+
+
 class DemoFleet:
-    """Made by `open_fleet`. `staged` are the artifacts that the origin has at the start."""
+    """Made by `open_fleet`. `staged` are the artifacts that the origin has at the start. It sets a
+    fleet key, as an operator may, so that its nodes need no tokens."""
 
     def __init__(self, folder: Path, session: aiohttp.ClientSession) -> None:
         self._folder = folder
         self._session = session
         self._key = FleetKey(secrets.token_bytes(SECRET_BYTES))
+        self._tls = Negotiator(keyring_of(self._key))
         self._children: list[Child] = []
         self.staged: list[Manifest] = []
+        self.dashboard = ""
+        """The dashboard's address, with a read token."""
         self.origin: DemoMember
         self.nodes: list[DemoMember] = []
 
@@ -69,11 +82,6 @@ class DemoFleet:
     def pids(self) -> list[int]:
         """The processes of the origin and of all nodes."""
         return [member.child.pid for member in (self.origin, *self.nodes)]
-
-    @property
-    def dashboard(self) -> str:
-        """The dashboard's address, with a token."""
-        return f"http://{self.origin.address}/#token={self._key.viewer_token()}"
 
     @property
     def joining(self) -> dict[str, str]:
@@ -111,12 +119,16 @@ class DemoFleet:
         children = [
             await self._start_member(f"node {number}", node) for number in range(1, nodes + 1)
         ]
+        where = ["--at", str(self.origin.address), "--data", str(self._place("origin"))]
+        making = await self._start("token", ["token", "new", "--role", "read", *where])
+        token = (await making.event("result")).fields["token"]
+        self.dashboard = f"http://{self.origin.address}/#token={token}"
         self.nodes = [await self._ready(child) for child in children]
         if trackerless:
             members = (self.origin, *self.nodes)
             await together(until_node_knows(m.client, len(members)) for m in members)
         else:
-            await until_tracker_knows(self._session, self.origin.client, self._key, nodes + 1)
+            await until_tracker_knows(self._session, self.origin.client, self._tls, nodes + 1)
             # a node downloads only from members that it knows
             await together(until_node_knows(m.client, nodes + 1) for m in self.nodes)
 
@@ -138,7 +150,7 @@ class DemoFleet:
         """Wait until a member's port is open."""
         fields = (await child.event("listening")).fields
         address = Address(fields["host"], fields["port"])
-        client = NodeClient(self._session, address, self._key)
+        client = NodeClient(self._session, address, tls=self._tls)
         return DemoMember(child.name, child, client, address)
 
     def _place(self, name: str) -> Path:
@@ -217,10 +229,10 @@ async def published_s(origin: NodeClient, artifact: ArtifactId) -> float:
 
 
 async def until_tracker_knows(
-    session: aiohttp.ClientSession, tracker: NodeClient, key: FleetKey, members: int
+    session: aiohttp.ClientSession, tracker: NodeClient, tls: Negotiator, members: int
 ) -> None:
     """Wait until the tracker knows this many members, and each has opened its event stream."""
-    while await _streams(session, tracker, key) < members or len(await tracker.nodes()) < members:
+    while await _streams(session, tracker, tls) < members or len(await tracker.nodes()) < members:
         await asyncio.sleep(LOOK_EVERY_S * members)
 
 
@@ -236,10 +248,9 @@ async def until_node_has_links(node: NodeClient, links: int) -> None:
         await asyncio.sleep(LOOK_EVERY_S * links)
 
 
-async def _streams(session: aiohttp.ClientSession, tracker: NodeClient, key: FleetKey) -> float:
+async def _streams(session: aiohttp.ClientSession, tracker: NodeClient, tls: Negotiator) -> float:
     """The number of open event streams at the tracker."""
-    headers = {hdrs.AUTHORIZATION: f"Bearer {key.viewer_token()}"}
-    url = f"http://{tracker.address}/metrics"
-    async with session.get(url, headers=headers) as answer:
+    async with session.get(f"https://{tracker.address}/metrics", ssl=tls.keyring.client) as answer:
+        answer.raise_for_status()
         found = _STREAMS.search(await answer.text())
     return float(found[1]) if found else 0.0

@@ -17,6 +17,7 @@ from typing import Literal
 import aiohttp
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.client.fleet.waiting import retrying
 from strew.content.digest import ArtifactId
 from strew.content.image import as_path
@@ -30,6 +31,7 @@ from strew.tasks import Tasks, together
 from strew.telemetry.recording import Recording
 from strew_experiments.demo.child import Child, start_child
 from strew_experiments.demo.fleet import (
+    keyring_of,
     published_s,
     until_node_has_links,
     until_node_knows,
@@ -122,6 +124,7 @@ class _Fleet:
         self._bench = bench
         self._session = session
         self._key = FleetKey(secrets.token_bytes(SECRET_BYTES))
+        self._tls = Negotiator(keyring_of(self._key))
         self._children: dict[int, Child] = {}
         self._is_served = tracker == "origin"
         self._tracker = Address(bench.origin.address, TRACKER_PORT) if tracker == "beside" else None
@@ -173,7 +176,7 @@ class _Fleet:
         hosts = [self._bench.origin, *early]
         clients = [self._client(host) for host in hosts]
         if self._is_served:
-            await until_tracker_knows(self._session, clients[0], self._key, len(clients))
+            await until_tracker_knows(self._session, clients[0], self._tls, len(clients))
         else:
             members = len(clients) + (self._tracker is not None)
             await together(until_node_knows(client, members) for client in clients)
@@ -441,7 +444,7 @@ class _Fleet:
         return Address(host.address, TRACKER_PORT if is_tracker else NODE_PORT)
 
     def _client(self, host: Host) -> NodeClient:
-        return NodeClient(self._session, self._address(host), self._key)
+        return NodeClient(self._session, self._address(host), tls=self._tls)
 
 
 async def _artifact(push: Child) -> ArtifactId:

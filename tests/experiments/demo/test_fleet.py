@@ -8,10 +8,16 @@ import aiohttp
 import pytest
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew_experiments.demo.child import start_child
-from strew_experiments.demo.fleet import open_fleet, until_node_has_links, until_tracker_knows
+from strew_experiments.demo.fleet import (
+    keyring_of,
+    open_fleet,
+    until_node_has_links,
+    until_tracker_knows,
+)
 
 KEY = FleetKey(bytes(32))
 
@@ -24,10 +30,11 @@ async def test_a_fleet_is_gathered_when_its_last_member_listens(tmp_path: Path) 
         fields = (await origin.event("listening")).fields
         address = Address(fields["host"], fields["port"])
         async with aiohttp.ClientSession() as session:
-            tracker = NodeClient(session, address, KEY)
+            tls = Negotiator(keyring_of(KEY))
+            tracker = NodeClient(session, address, tls=tls)
             async with asyncio.timeout(20):
-                await until_tracker_knows(session, tracker, KEY, 1)
-            waiting = asyncio.create_task(until_tracker_knows(session, tracker, KEY, 2))
+                await until_tracker_knows(session, tracker, tls, 1)
+            waiting = asyncio.create_task(until_tracker_knows(session, tracker, tls, 2))
             node = await start_child("node", node_words(tmp_path, address), KEY, tmp_path)
             try:
                 assert not waiting.done()

@@ -8,12 +8,18 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from urllib.parse import quote
 
+import aiohttp
+
+from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.fleet_key import SECRET_BYTES, FleetKey
+from strew.security.certificates.identity import TRACKER_HOST
+from strew.security.certificates.own import files_in
 from strew.settings.settings import TRACKER_PORT
 from strew.tasks import stoppable
 from strew_experiments.demo.child import start_child
-from strew_experiments.demo.fleet import stage
+from strew_experiments.demo.fleet import keyring_of, stage
 from strew_experiments.lab.contender import FinishedTransfer
 from strew_experiments.lab.network import Bench, Host
 from strew_experiments.lab.programs.race import (
@@ -40,6 +46,10 @@ class Server(ABC):
     async def _serve(self, bench: Bench, source: Path) -> str:
         """Start the server on the origin; returns the file's URL when it answers."""
 
+    def _flags(self, bench: Bench) -> list[str]:
+        """Further flags of curl."""
+        return []
+
     async def run(self, bench: Bench, source: Path, size_bytes: int) -> FinishedTransfer:
         """The clock starts when the server answers and every curl waits for the URL."""
         url = await self._serve(bench, source)
@@ -47,7 +57,8 @@ class Server(ABC):
         async def ready(host: Host) -> _Curl:
             gate = Gate(host.folder / "gate")
             output = host.folder / source.name
-            words = [*CURL, "--output", str(output), "--config", str(gate.path)]
+            words = [*CURL, *self._flags(bench), "--output", str(output)]
+            words += ["--config", str(gate.path)]
             process = await bench.spawn(host, words, stderr=asyncio.subprocess.PIPE)
             name = f"curl on host {host.number}"
             await gate.awaited(process, name)
@@ -116,13 +127,17 @@ class PlainDownload(Nginx):
 
 
 class StrewServer(Server):
-    """`strew serve`, whose /files any HTTP client can fetch from."""
+    """`strew serve`, whose /files any HTTP client can fetch from, with TLS."""
 
     name = "serve"
 
     def missing(self) -> str | None:
         """The error if curl is not installed."""
         return missing_program("curl", "curl")
+
+    def _flags(self, bench: Bench) -> list[str]:
+        authority = files_in(bench.origin.folder).ca
+        return ["--cacert", str(authority), "--connect-to", f"::{bench.origin.address}:"]
 
     async def _serve(self, bench: Bench, source: Path) -> str:
         origin, key = bench.origin, FleetKey(secrets.token_bytes(SECRET_BYTES))
@@ -135,5 +150,9 @@ class StrewServer(Server):
         )
         bench.until_closed.push_async_callback(child.stop)
         await child.event("listening")
-        token = key.read_token(manifest.id)
-        return f"http://{address}/files/{manifest.id}/{quote(source.name)}?token={token}"
+        connector = aiohttp.TCPConnector(socket_factory=bench.socket)
+        async with aiohttp.ClientSession(connector=connector) as session:
+            client = NodeClient(session, address, tls=Negotiator(keyring_of(key)))
+            token = await client.address_token(manifest.id)
+        root = f"https://{TRACKER_HOST}:{TRACKER_PORT}"
+        return f"{root}/files/{manifest.id}/{quote(source.name)}?token={token}"
