@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 from bench.networks.packing import KEY, PORT, Pushes
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
@@ -47,9 +48,9 @@ async def measure(options: argparse.Namespace, folder: Path) -> None:
         at, target = f"{origin.address}:{PORT}", far.folder / "got"
         await Pushes(bench, STREW).serve()
 
-        async def at_origin(*words: str) -> dict[str, str]:
+        async def at_origin(*words: str) -> dict[str, Any]:
             words = (f"STREW_FLEET_KEY={KEY.text}", *STREW, *words, "--at", at, "--json")
-            result: dict[str, str] = json.loads(
+            result: dict[str, Any] = json.loads(
                 (await _timed(bench, origin, *words))[1].splitlines()[-1]
             )
             return result
@@ -58,7 +59,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> None:
         await at_origin("push", str(source), "app:1")
         new = ("token", "new", "--role=read", "--scope=app:*", f"--data={origin.folder / 'serve'}")
         token = f"STREW_TOKEN={(await at_origin(*new))['token']}"
-        url = (await at_origin("show", "app:1", "--url"))["url"]
+        url = (await at_origin("show", "app:1", "--url"))["urls"][0]
         curl = ("curl", "--silent", "--fail", "--noproxy", "*", "--insecure")
         commands = {
             "curl": (*curl, "-o", str(target), url),

@@ -132,8 +132,8 @@ def peer_of(number: int) -> PeerId:
 
 
 def host_of(number: int) -> str:
-    """The address of node `number`. RFC 2544 gives 198.18.0.0/15 to benchmarks, so no machine can be
-    dialled there."""
+    """The address of node `number`. RFC 2544 gives 198.18.0.0/15 to benchmarks, so no machine can
+    be dialled there."""
     return f"198.{18 + (number >> 16)}.{number >> 8 & 255}.{number & 255}"
 
 

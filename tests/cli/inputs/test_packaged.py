@@ -12,7 +12,6 @@ import pytest
 from strew.agent.reloading import Reloader
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, configuration
 from strew.client.machine import systemd
-from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.systemd import Unit
 from strew.content.reference import Address
 from strew.security.key_files import PUBLISHER_FILE, new_signing_key
@@ -97,7 +96,17 @@ def test_a_client_reaches_the_tracker_of_the_node(machine: Machine, is_named: bo
     file = ConfigFlags(config=str(unit.settings) if is_named else None)
     settings = configuration("client", file).settings
     assert settings.at == (TRACKER,) and settings.tls_cert is not None
-    assert fleet_key(settings, TRACKER).text == FLEET_KEY
+    assert settings.fleet_key == FLEET_KEY
+
+
+def test_a_client_gets_the_key_of_the_node_only_for_its_tracker(machine: Machine) -> None:
+    machine.has_run("node", NODE)
+
+    def key_for(at: str, given: str | None = None) -> str | None:
+        return configuration("client", ClientFlags(at=[at], fleet_key=given)).settings.fleet_key
+
+    assert (key_for(str(TRACKER)), key_for("127.0.0.1:7400")) == (FLEET_KEY, None)
+    assert key_for(str(TRACKER), "cd" * 32) == "cd" * 32
 
 
 def test_a_transfer_does_not_take_the_place_of_the_node(machine: Machine) -> None:
@@ -174,7 +183,7 @@ def test_commands_take_the_settings_with_which_a_service_runs(
     with closing(DiskStore(unit.data)):
         settings = configuration("client").settings
         assert (settings.at[0].port, settings.trust) == (7400, (Anchor(BOB.public),))
-        assert fleet_key(settings, *settings.at).text == FLEET_KEY
+        assert settings.fleet_key == FLEET_KEY
         is_wrong = "listen" not in edited
         assert (str(unit.settings) in capsys.readouterr().err) == is_wrong
         assert machine.call("key", "revoke", BOB.public.id).code == 0

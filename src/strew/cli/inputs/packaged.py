@@ -12,7 +12,8 @@ While the service runs, its file may have a mistake, or a change that waits for 
 that talk to the fleet, and `key`, therefore take the settings with which it runs.
 
 A command that names another process takes nothing: by a file of settings, a data folder, an address
-or the key of another fleet. Neither does one of a user whose own node or `serve` is running.
+or the key of another fleet. Neither does one of a user whose own node or `serve` is running. One that
+names the tracker of the node takes only the node's fleet key.
 """
 
 import os
@@ -27,16 +28,16 @@ from msgspec import structs
 from strew.cli.terminal.printer import Printer
 from strew.client.machine import systemd
 from strew.client.machine.data_folders import from_this_machine, own_folders
-from strew.client.machine.key_lookup import key_of_process
-from strew.errors import ConfigurationError
-from strew.security.trust.anchors import Anchor
+from strew.errors import ConfigurationError, StrewError
+from strew.fleet_key import FleetKey
+from strew.security.trust.anchors import Anchor, PublicKey
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import SETTINGS
 from strew.settings.settings import Settings
 
 CLIENT_KEYS = frozenset(
     {
-        *("at", "profile", "signed-requests", "tls-ca", "trust", "keep-free"),
+        *("at", "fleet-key", "tls-ca", "trust", "keep-free"),
         *("zone", "rate-up", "rate-down", "site-rate", "background"),
     }
 )
@@ -55,7 +56,9 @@ def with_unit(
     the settings with which the service runs. Raises ConfigurationError if it needs the service's
     file, and that is wrong."""
     unit = _unit_meant(own, role)
-    if unit is None or _is_unreadable(unit):
+    if unit is None:
+        return _with_key_of_node(own) if role == "client" else own
+    if _is_unreadable(unit):
         return own
     try:
         service = _as_running(unit) if as_running or role == "client" else None
@@ -69,6 +72,23 @@ def with_unit(
         keys = set(CLIENT_KEYS if transfers else CLIENT_KEYS | CERTIFICATE_KEYS)
         service = replace(service, settings=for_clients(service, unit))
     return completed(own, service, keys, f"strew-{unit}.service")
+
+
+def _with_key_of_node(own: Configuration) -> Configuration:
+    """Give a command the fleet key of the node's service, if both have the same tracker."""
+    node = _in_force("node") if systemd.is_set_up("node") else None
+    if node is None or set(node.settings.join).isdisjoint(own.settings.at):
+        return own
+    found = completed(own, node, {"fleet-key"}, "strew-node.service")
+    return own if found.settings == own.settings else replace(found, file=own.file)
+
+
+def _in_force(unit: Role) -> Configuration | None:
+    """The settings with which a service runs or would start; None if they cannot be read."""
+    try:
+        return systemd.running_configuration(unit) or systemd.configuration_of(unit)
+    except (StrewError, OSError):
+        return None
 
 
 def completed(
@@ -171,8 +191,21 @@ def _has_other_key(settings: Settings, unit: Role) -> bool:
     """Whether a command was given a fleet key that is not known to be the service's."""
     if settings.fleet_key is None:
         return False
-    key = key_of_process(systemd.UNITS[unit].data)
-    return key is None or key.text != settings.fleet_key
+    service = _in_force(unit)
+    if service is not None and service.settings.fleet_key == settings.fleet_key:
+        return False
+    from strew.security.trust.keys import member_key  # takes long to import
+
+    signer = member_key(FleetKey.parse(settings.fleet_key)).public
+    return signer != _fleet_signer(systemd.UNITS[unit].data)
+
+
+def _fleet_signer(folder: Path) -> PublicKey | None:
+    """The signing key of the fleet key that counts for the process in a data folder."""
+    from strew.client.keyring import authorities_in  # these take long to import
+    from strew.security.certificates.authority import signer_in
+
+    return next(map(signer_in, authorities_in(folder)), None)
 
 
 def for_clients(service: Configuration, unit: Role) -> Settings:
@@ -196,10 +229,12 @@ def trusted_by(settings: Settings) -> tuple[Anchor, ...]:
         return settings.trust
     policy = TrustFile(folder).read()
     anchors = [*settings.trust, *policy.anchors]
-    if not anchors and settings.profile == "lab":
-        return ()  # all members may sign
+    if not anchors:
+        return ()  # commands find the other keys by themselves
+    if not settings.trust and (signer := _fleet_signer(folder)) is not None:
+        anchors.append(Anchor(signer))
     if (own := own_public_key(folder, settings.sign_with)) is not None:
         anchors.append(Anchor(own))
     valid = tuple(anchor for anchor in anchors if anchor.key.id not in policy.revoked)
-    # no key at all would mean that all members may sign, so it is one that has signed nothing
+    # without any key the default ones would be trusted, so it is one that has signed nothing
     return valid or (Anchor(SigningKey(secrets.token_bytes(32)).public),)
