@@ -16,14 +16,14 @@ from typing import Any, NamedTuple
 
 import aiohttp
 
-from bench.tracker.announce import KEY
+from bench.harness.fleet import KEY, client_of
 from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
 from strew.agent.process import Process
 from strew.agent.roles.node import open_node
 from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
 from strew.agent.trust.custody import Custody
-from strew.agent.trust.trusting import trusting_of
-from strew.api.client.client import NodeClient
+from strew.agent.trust.protection import Protection
+from strew.agent.trust.trusting import open_trusting
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
@@ -50,8 +50,10 @@ PAUSE_S = 2.0
 
 WATCHED_S = 5.0
 
-READ = "import sys, urllib.request as u; r = u.Request(sys.argv[1], headers={'Authorization': \
-'Bearer ' + sys.argv[2]}); print(len(u.urlopen(r, timeout=600).read()))"
+READ = (
+    "import sys, urllib.request as u; from bench.harness.fleet import tls_of; "
+    "print(len(u.urlopen(sys.argv[1], timeout=600, context=tls_of()).read()))"
+)
 
 
 class Sizes(NamedTuple):
@@ -123,20 +125,24 @@ def rumours_of(catalogue: Catalogue, machine: int) -> list[Rumour]:
 @asynccontextmanager
 async def opened(folder: Path, *, is_tracker: bool) -> AsyncIterator[Process]:
     """The process, started on what the folder has."""
-    flags = {"listen": "127.0.0.1:0", "data": str(folder)}
+    flags = {"listen": "127.0.0.1:0", "data": str(folder), "fleet-key": KEY.text}
     settings = load(flags, environ={}, role="serve" if is_tracker else "node").settings
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)
-        trusting = trusting_of(settings, KEY)
+        trusting = stack.enter_context(open_trusting(settings, folder, publishes=is_tracker))
         guard = await stack.enter_async_context(open_guard(settings))
         if not is_tracker:
-            node = open_node(settings, store, KEY, trusting, guard, seeds=())
+            node = open_node(
+                settings, store, Protection.of_member(settings, trusting), guard, seeds=()
+            )
             yield await stack.enter_async_context(node)
             return
         custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
-        tracker = await stack.enter_async_context(open_tracker(folder, KEY, guard, trusting))
-        process = open_tracker_process(settings, store, KEY, trusting, tracker, custody)
+        protection = Protection.of_member(settings, trusting, custody.holding)
+        opening = open_tracker(folder, protection.keyring, guard, trusting)
+        tracker = await stack.enter_async_context(opening)
+        process = open_tracker_process(settings, store, protection, tracker, custody)
         yield await stack.enter_async_context(process)
 
 
@@ -172,8 +178,8 @@ async def read(
     process: Process, path: str, limit_bytes: int = 1 << 30
 ) -> asyncio.subprocess.Process:
     """Another process reads this."""
-    url = f"http://127.0.0.1:{process.address[1]}/api/v1/{path}"
-    command = (sys.executable, "-c", READ, url, KEY.viewer_token())
+    url = f"https://127.0.0.1:{process.address[1]}/api/v1/{path}"
+    command = (sys.executable, "-c", READ, url)
     return await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.DEVNULL)
 
 
@@ -212,7 +218,7 @@ async def steps(
     await asyncio.sleep(WATCHED_S)
     await note("watching a transfer")
     async with aiohttp.ClientSession() as session:
-        client = NodeClient(session, Address("127.0.0.1", process.address[1]), KEY)
+        client = client_of(session, Address("127.0.0.1", process.address[1]))
         published: Any = await client.publish(Name("app-7", "new"), artifact)
         assert published.artifact == artifact
     await note("publication")

@@ -30,12 +30,11 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 import aiohttp
-from aiohttp import web
 
+from bench.harness.fleet import KEY, client_of
 from bench.tracker import catalogue
-from bench.tracker.announce import KEY, manifest_of
+from bench.tracker.announce import manifest_of
 from strew.agent.data_folder import open_tracker
-from strew.api.client.client import NodeClient
 from strew.api.server.server import application
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -49,7 +48,9 @@ from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.node_table import NODES, NodeTable
 from strew.tracker.service import Tracker
+from tests.support.keyrings import keyring_of
 from tests.support.postgres import server
+from tests.tracker.served import listening
 
 CHUNKS = 256
 HOST = "10.0.0.1"
@@ -57,9 +58,6 @@ KINDS = ("tracker", "node")
 
 PAUSE_S = 2.0
 """After each step, for what follows it in the background."""
-
-READ = "import sys, urllib.request as u; r = u.Request(sys.argv[1], headers={'Authorization': \
-'Bearer ' + sys.argv[2]}); print(len(u.urlopen(r, timeout=600).read()))"
 
 
 class Turns:
@@ -214,16 +212,11 @@ async def listen(tracker: Tracker, sink: Sink, opened: asyncio.Future[str]) -> N
 @asynccontextmanager
 async def serving(folder: Path, database: Database) -> AsyncIterator[tuple[Tracker, Address]]:
     """The tracker, on a free loopback port."""
-    async with open_tracker(folder, KEY, database=database) as tracker:
+    keyring = keyring_of(peer_of(0), is_issuer=True, of=KEY)
+    async with open_tracker(folder, keyring, database=database) as tracker:
         app = application(tracker.gate, tracker.handlers(), tracker.running, tracker.feed)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
-        await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        address = Address("127.0.0.1", runner.addresses[0][1])
-        try:
+        async with listening(app, keyring) as address:
             yield tracker, address
-        finally:
-            await runner.cleanup()
 
 
 class Course:
@@ -264,8 +257,8 @@ class Course:
 
     async def ask(self, path: str) -> None:
         """Another process reads this."""
-        url = f"http://{self.address}/api/v1/{path}"
-        command = (sys.executable, "-c", READ, url, KEY.viewer_token())
+        url = f"https://{self.address}/api/v1/{path}"
+        command = (sys.executable, "-c", catalogue.READ, url)
         process = await asyncio.create_subprocess_exec(*command, stdout=-3)
         assert not await process.wait()
 
@@ -285,7 +278,7 @@ async def measure(nodes: int, trackers: int) -> dict[str, dict[str, Any]]:
         stack.enter_context(turns.watched())
         async with serving(folder, own) as (tracker, address), aiohttp.ClientSession() as session:
             course = Course(fleet, tracker, address, turns)
-            client = NodeClient(session, address, KEY)
+            client = client_of(session, address)
             tracker.adopt(peer_of(0))
             sink = Sink(nowhere)
             listeners = []

@@ -12,8 +12,8 @@ While the service runs, its file may have a mistake, or a change that waits for 
 that talk to the fleet, and `key`, therefore take the settings with which it runs.
 
 A command that names another process takes nothing: by a file of settings, a data folder, an address
-or the key of another fleet. Neither does one of a user whose own node or `serve` is running. One that
-names the tracker of the node takes only the node's fleet key.
+or the key of another fleet. Neither does one of a user whose own node or `serve` is running. One
+that names the tracker of the node takes only the node's fleet key.
 """
 
 import os
@@ -231,7 +231,7 @@ def trusted_by(settings: Settings) -> tuple[Anchor, ...]:
     anchors = [*settings.trust, *policy.anchors]
     if not anchors:
         return ()  # commands find the other keys by themselves
-    if not settings.trust and (signer := _fleet_signer(folder)) is not None:
+    if policy.is_inherited and not settings.trust and (signer := _fleet_signer(folder)):
         anchors.append(Anchor(signer))
     if (own := own_public_key(folder, settings.sign_with)) is not None:
         anchors.append(Anchor(own))
