@@ -189,8 +189,7 @@ class Process:
         """Build the handlers that every process has."""
         reading, uplink, metrics = self.artifacts.readers.reading, self.buckets.up, self.metrics
         records = PackedAnswers(self._network.links.record_maker, uplink).records
-        keyring = self.protection.keyring
-        files = FileHandlers(self.store, uplink, keyring, self.streams.arrival, reading, records)
+        files = FileHandlers(self.store, uplink, self.streams.arrival, reading, records)
         return {
             **HealthHandlers(metrics.registry, self._why_not_ready, metrics.refreshes).handlers(),
             **PeerHandlers(self._peer_requests, gate).handlers(),

@@ -72,6 +72,7 @@ class NodeHandlers:
             "check": self._check,
             "certify": self._certify,
             "probe": self._probe,
+            "address-token": self._gate.address_token,
         }
 
     async def _members(self, _request: web.Request) -> web.Response:
