@@ -11,12 +11,10 @@ import pytest
 
 from strew.errors import DeniedError, DiskError
 from strew.fleet_key import Role
-from strew.security import fleet_state
 from strew.security import vault as vaults
 from strew.security.access import tokens
 from strew.security.access.tokens import Fault, Grant, id_of
-from strew.security.fleet_state import STATE_FILE, TOKENS_FILE, keep_state, state_in
-from strew.security.vault import ADMIN_FILE, Vault, read_token
+from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault, read_token
 
 
 def test_tokens_outlive_the_process_and_no_secret_is_written(tmp_path: Path) -> None:
@@ -33,23 +31,7 @@ def fill_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    for module in (vaults, fleet_state):
-        monkeypatch.setattr(module, "write_whole", refuse)
-
-
-@pytest.mark.guard("security hole")
-def test_a_lock_is_saved_on_a_full_disk_and_stays(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    keep_state(tmp_path, "encrypted")
-    with monkeypatch.context() as full:
-        fill_disk(full)
-        keep_state(tmp_path, "locked")
-        with pytest.raises(DiskError, match=STATE_FILE):
-            keep_state(tmp_path / "without the file", "locked")
-    keep_state(tmp_path, "encrypted")
-    assert (tmp_path / STATE_FILE).read_text() == "locked\n"
-    assert state_in(tmp_path) == "locked"
+    monkeypatch.setattr(vaults, "write_whole", refuse)
 
 
 @pytest.mark.parametrize("content", [None, "", "\N{SNOWMAN}", f"{'0' * 16}.{'A' * 43}"])
@@ -201,7 +183,7 @@ def test_only_the_first_request_with_a_successor_is_saved(tmp_path: Path) -> Non
     vault.keep()
     before = vault.stamp()
     vault.check(old)
-    vault.grant(successor.id, lambda _: False)
+    vault.check(f"{successor.id}.{'A' * 43}")
     assert vault.stamp() == before
     vault.check(new)
     assert vault.stamp() != before

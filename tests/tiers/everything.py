@@ -30,7 +30,7 @@ OTHER_PYTHONS = {
         "tests/cli/top/test_fullscreen.py",
         "tests/content",
         "tests/csi/test_messages.py",
-        "tests/end_to_end/access/test_strict.py",
+        "tests/end_to_end/access/test_hand_made.py",
         "tests/mirrors/sources/test_checksums.py",
         "tests/mirrors/sources/test_cloud_logins.py",
         "tests/protocol",

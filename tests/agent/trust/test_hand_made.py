@@ -1,4 +1,4 @@
-"""What a strict process proves itself with, and how that changes while it runs."""
+"""What a process with a hand-made certificate proves itself with, and how that changes while it runs."""
 
 from __future__ import annotations
 
@@ -14,15 +14,13 @@ from cryptography import x509
 
 from strew import clocks
 from strew.agent.trust import hand_made
-from strew.agent.trust.hand_made import HandMade
+from strew.agent.trust.hand_made import HandMade, require_valid_today
 from strew.agent.trust.keeper import IdentityKeeper
-from strew.agent.trust.profile import require_valid_today
-from strew.agent.trust.protection import Protection
+from strew.agent.trust.protection import Protection, hand_made_for
 from strew.agent.trust.trusting import trust_nobody
 from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError, UnavailableError
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import write_public
-from strew.security.certificates.refusals import ONLY_TLS
 from strew.settings.config import load
 from tests.agent.gossiping_fleet import until
 from tests.security.certificates.issued import Issuer, utc
@@ -41,7 +39,7 @@ async def kept(
 ) -> AsyncIterator[IdentityKeeper]:
     """While this lasts, the files are watched and the certificate is renewed."""
     own.renewer = ask
-    keeper = IdentityKeeper(Protection(None, trust_nobody(), own, None, None, is_strict=True), own)
+    keeper = IdentityKeeper(Protection(own.keyring, trust_nobody(), hand_made=own), own)
     task = asyncio.ensure_future(keeper.run())
     try:
         yield keeper
@@ -72,12 +70,12 @@ def serial(own: HandMade) -> int:
     return own.certificate.serial_number
 
 
-def test_lab_needs_nothing_and_takes_nothing(tmp_path: Path) -> None:
-    assert HandMade.from_settings(load({"data": str(tmp_path)}, environ={}).settings) is None
+def test_all_three_files_are_needed_or_none(tmp_path: Path) -> None:
+    assert hand_made_for(load({"data": str(tmp_path)}, environ={}).settings) is None
     for key in ("tls-ca", "tls-cert", "tls-key"):
         settings = load({key: str(tmp_path)}, environ={}).settings
-        with pytest.raises(ConfigurationError, match=f"{key} is set, but only profile strict"):
-            HandMade.from_settings(settings)
+        with pytest.raises(ConfigurationError, match="also needs --tls-"):
+            hand_made_for(settings)
 
 
 def test_an_issuer_must_have_issued_the_process_itself(issuer: Issuer, tmp_path: Path) -> None:
@@ -86,12 +84,6 @@ def test_an_issuer_must_have_issued_the_process_itself(issuer: Issuer, tmp_path:
     other = Authority.make(tmp_path / "other", "other", utc())
     with pytest.raises(ConfigurationError, match="not issued by the CA in --tls-issuer"):
         HandMade(files, other)
-
-
-def test_a_client_without_tls_gets_an_answer_that_it_understands() -> None:
-    head, _, body = ONLY_TLS.partition(b"\r\n\r\n")
-    assert head.startswith(b"HTTP/1.1 403 ") and f"Content-Length: {len(body)}".encode() in head
-    assert b'"code":"denied"' in body and b"--tls-cert" in body
 
 
 async def test_a_replaced_certificate_is_taken_for_new_connections(issuer: Issuer) -> None:
@@ -231,7 +223,7 @@ def test_a_certificate_of_another_date_is_worth_another_start(
     """A machine may have a wrong date when it boots."""
     files = Issuer(tmp_path / "ca").files("box", for_s=3600.0, at_s=at_s)
     given = {"tls-ca": files.ca, "tls-cert": files.certificate, "tls-key": files.key}
-    texts = {"profile": "strict"} | {key: str(path) for key, path in given.items()}
+    texts = {key: str(path) for key, path in given.items()}
     settings = load(texts, environ={}).settings
     with pytest.raises(UnavailableError, match=reason) if reason else contextlib.nullcontext():
         require_valid_today(settings)

@@ -26,6 +26,7 @@ from strew.settings.settings import Settings
 from strew.tracker.state.sqlite import SqliteState
 from tests.discovery.announce.makers import facts
 from tests.security.trust.makers import ALICE, BOB, MALLORY, record
+from tests.support.keyrings import keyring_of
 
 FLEET = FleetKey(bytes(32))
 MEMBER = member_key(FLEET)
@@ -34,84 +35,115 @@ NOW_S = 2_000.0
 
 
 def settings_in(folder: Path, **flags: str) -> Settings:
-    given = {"data": str(folder)} | {key.replace("_", "-"): text for key, text in flags.items()}
+    given = {"data": str(folder), "fleet-key": FLEET.text}
+    given |= {key.replace("_", "-"): text for key, text in flags.items()}
     return load(given, environ={}, role="node").settings
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Trusting]:
     """A node that trusts Alice by its settings."""
-    with open_trusting(settings_in(tmp_path, trust=ALICE.public.text), FLEET, tmp_path) as trusting:
+    with open_trusting(settings_in(tmp_path, trust=ALICE.public.text), tmp_path) as trusting:
         yield trusting
 
 
 # --- settings ------------------------------------------------------------------------------------
 
 
-def test_in_profile_lab_a_node_without_anchors_trusts_every_member(tmp_path: Path) -> None:
-    lab = trusting_of(settings_in(tmp_path), FLEET)
-    assert lab.admits(record(by=(MEMBER,))) and not lab.admits(record(by=(ALICE,)))
-    assert lab.signatory.keys == (MEMBER.public,)
+def test_a_node_without_anchors_trusts_the_fleet_key_while_it_counts(tmp_path: Path) -> None:
+    keyed = trusting_of(settings_in(tmp_path))
+    assert keyed.admits(record(by=(MEMBER,))) and not keyed.admits(record(by=(ALICE,)))
+    assert keyed.signatory.keys == (MEMBER.public,)
+    keyed.set_member(None)
+    assert not keyed.admits(record(by=(MEMBER,)))
 
 
-def test_the_date_of_a_tracker_counts_only_where_every_member_may_sign(
+def test_the_date_of_a_tracker_counts_only_where_the_fleet_key_may_sign(
     node: Trusting, tmp_path: Path
 ) -> None:
-    lab = trusting_of(settings_in(tmp_path / "lab"), FLEET)
+    keyed = trusting_of(settings_in(tmp_path / "lab"))
     name = msgspec.structs.replace(record(), expires_s=NOW_S + 1000)
     far_ahead_s = NOW_S + 1e8
-    assert lab.expiry(name, far_ahead_s)
-    for trusting in (lab, node):
+    assert keyed.expiry(name, far_ahead_s)
+    for trusting in (keyed, node):
         trusting.set_tracker_date(NOW_S)
-    assert not lab.expiry(name, far_ahead_s) and node.expiry(name, far_ahead_s)
-    lab.set_tracker_date(far_ahead_s)
-    assert lab.expiry(name, far_ahead_s) and not lab.expiry(name, NOW_S)
+    assert not keyed.expiry(name, far_ahead_s) and node.expiry(name, far_ahead_s)
+    keyed.set_tracker_date(far_ahead_s)
+    assert keyed.expiry(name, far_ahead_s) and not keyed.expiry(name, NOW_S)
 
 
 def test_settings_and_file_are_trusted_alike(tmp_path: Path) -> None:
     TrustFile(tmp_path).change(lambda policy: policy.trusting(Anchor(BOB.public, "lib:*")))
-    node = trusting_of(settings_in(tmp_path, trust=f"{ALICE.public.text}=app"), FLEET)
+    node = trusting_of(settings_in(tmp_path, trust=f"{ALICE.public.text}=app"))
     assert node.admits(record("app:1")) and node.admits(record("lib:1", by=(BOB,)))
     assert not node.admits(record("lib:1")) and not node.admits(record(by=(MEMBER,)))
 
 
-def test_strict_wants_somebody_to_trust_and_signs_as_no_member(tmp_path: Path) -> None:
-    strict = settings_in(tmp_path, profile="strict")
+def test_a_hand_made_certificate_needs_a_trusted_key_and_the_fleet_key_is_none(
+    tmp_path: Path,
+) -> None:
+    settings = settings_in(tmp_path, tls_cert="own.pem")
     with pytest.raises(ConfigurationError, match="needs a trusted key"):
-        trusting_of(strict, FLEET)
-    TrustFile(tmp_path).change(lambda policy: policy.trusting(Anchor(BOB.public)))
-    node = trusting_of(strict, FLEET)
-    assert not node.admits(record(by=(MEMBER,))) and node.signatory.keys == ()
-    serve = trusting_of(settings_in(tmp_path / "s", profile="strict"), FLEET, publisher=ALICE)
-    assert serve.admits(record(by=(ALICE,))) and serve.signatory.keys == (ALICE.public,)
+        trusting_of(settings).require_key(settings)
+    serve = trusting_of(settings, publisher=ALICE)
+    serve.require_key(settings)
+    assert not serve.admits(record(by=(MEMBER,))) and serve.signatory.keys == (ALICE.public,)
 
 
 def test_serve_has_a_key_of_its_own_unless_it_is_given_one(tmp_path: Path) -> None:
-    with open_trusting(settings_in(tmp_path), FLEET, tmp_path, publishes=True) as serve:
+    with open_trusting(settings_in(tmp_path), tmp_path, publishes=True) as serve:
         assert serve.signatory.keys == (publisher_key(tmp_path).public, MEMBER.public)
     given = new_signing_key(tmp_path / "given")
     settings = settings_in(tmp_path / "other", sign_with=str(tmp_path / "given"))
-    with open_trusting(settings, FLEET, tmp_path / "other", publishes=True) as serve:
+    with open_trusting(settings, tmp_path / "other", publishes=True) as serve:
         assert serve.signatory.keys == (given.public, MEMBER.public)
     assert not (tmp_path / "other/publisher.key").exists()
 
 
-@pytest.mark.guard("A machine cannot publish")
-def test_where_publishing_wants_a_token_the_fleet_key_gives_and_takes_back_no_name(
+def trusted(node: Trusting) -> list[bool]:
+    return [node.admits(record(by=(key,))) for key in (MEMBER, ALICE, BOB)]
+
+
+@pytest.mark.guard("Signed versions")
+def test_an_issuer_adds_keys_only_while_the_fleet_key_counts_or_there_are_none(
     tmp_path: Path,
 ) -> None:
-    """`serve` heeds what members tell of names: who holds the fleet key alone is a member."""
-    flags = {"publish_token": "yes"}
-    serve = trusting_of(settings_in(tmp_path, **flags), FLEET, publisher=ALICE)
-    by_member = record(by=(MEMBER,))
-    assert not serve.admits(by_member) and serve.admits(record(by=(ALICE,)))
-    assert trusting_of(settings_in(tmp_path), FLEET, publisher=ALICE).admits(by_member)
+    node = trusting_of(settings_in(tmp_path))
+    node.inherit([Anchor(ALICE.public)])
+    assert trusted(node) == trusted(trusting_of(settings_in(tmp_path))) == [True, True, False]
+    node.set_member(None)
+    node.inherit([Anchor(BOB.public)])
+    assert trusted(node) == [False, True, False]
+    bare = trusting_of(settings_in(tmp_path / "bare"))
+    bare.set_member(None)
+    bare.inherit([Anchor(BOB.public)])
+    assert trusted(bare) == [False, False, True]
+
+
+@pytest.mark.guard("Signed versions")
+def test_an_issuer_brings_back_no_revoked_key_and_a_chosen_key_ends_the_fleet_keys(
+    tmp_path: Path,
+) -> None:
+    file = TrustFile(tmp_path)
+    file.change(lambda policy: policy.revoking(ALICE.public.id))
+    trusting_of(settings_in(tmp_path)).inherit([Anchor(ALICE.public)], is_welcome=True)
+    assert trusted(trusting_of(settings_in(tmp_path))) == [True, False, False]
+    file.change(lambda policy: policy.trusting(Anchor(BOB.public)))
+    assert trusted(trusting_of(settings_in(tmp_path))) == [False, False, True]
+
+
+@pytest.mark.guard("Signed versions")
+def test_a_node_with_keys_of_its_own_takes_the_issuers_only_for_evictions(node: Trusting) -> None:
+    node.inherit([Anchor(BOB.public), Anchor(MALLORY.public)])
+    assert trusted(node) == [False, True, False]
+    assert node.trust.trusts(BOB.public.id, "strew.evicted:any")
+    assert MALLORY.public.id not in node.trust.key_ids
 
 
 def test_a_file_that_is_not_understood_stops_the_start(tmp_path: Path) -> None:
     (tmp_path / TRUST_FILE).write_text("{")
     with pytest.raises(ConfigurationError, match=r"trust\.json"):
-        trusting_of(settings_in(tmp_path), FLEET)
+        trusting_of(settings_in(tmp_path))
 
 
 # --- beginning a fetch ---------------------------------------------------------------------------
@@ -122,7 +154,7 @@ async def test_minimum_versions_outlast_a_restart(tmp_path: Path, node: Trusting
     assert await node.begin([new], NOW_S) == [new]
     assert not node.admits(old)
     settings = settings_in(tmp_path, trust=ALICE.public.text)
-    with open_trusting(settings, FLEET, tmp_path) as later:
+    with open_trusting(settings, tmp_path) as later:
         assert not later.admits(old) and later.admits(new)
         with pytest.raises(IntegrityError, match="older than 1000001"):
             later.require(old, NOW_S)
@@ -184,7 +216,8 @@ async def test_a_running_process_takes_up_changes_and_survives_bad_ones(
 ) -> None:
     assert LOOK_EVERY_S <= 1.0, "changes count within 2 s"
     changes: list[int] = []
-    watching = asyncio.create_task(node.watch(lambda: changes.append(1)))
+    node.on_change = lambda: changes.append(1)
+    watching = asyncio.create_task(node.watch())
     file = TrustFile(tmp_path)
 
     async def until(count: int) -> None:
@@ -251,9 +284,9 @@ async def test_a_tracker_signs_anew_at_its_start_what_it_gave_and_nothing_else(
         state.put_manifest(facts(text), text.encode())
         state.apply([PutPublication(published)])
     state.close()
-    with open_trusting(settings, FLEET, tmp_path, publishes=True) as serve:
+    with open_trusting(settings, tmp_path, publishes=True) as serve:
         assert serve.signatory.keys == (own.public, former)
-        async with open_tracker(tmp_path, FLEET, trusting=serve) as tracker:
+        async with open_tracker(tmp_path, keyring_of(), trusting=serve) as tracker:
             names = {found.name: found for found in tracker.state.publications()}
         assert [name for name in names if names[name] == given[name]] == ["good", "theirs", "too"]
         for text in ("bare", "late", "rekeyed"):
@@ -261,7 +294,7 @@ async def test_a_tracker_signs_anew_at_its_start_what_it_gave_and_nothing_else(
             assert serve.signatory.is_current(names[text], now_s) and serve.admits(names[text])
             assert names[text].artifact == given[text].artifact
             assert names[text].published_s == pytest.approx(given[text].published_s, abs=0.001)
-        async with open_tracker(tmp_path, FLEET, trusting=serve) as tracker:
+        async with open_tracker(tmp_path, keyring_of(), trusting=serve) as tracker:
             assert {found.name: found for found in tracker.state.publications()} == names, (
                 "once is enough"
             )
@@ -274,10 +307,10 @@ async def test_a_tracker_signs_anew_at_its_start_what_it_gave_and_nothing_else(
 def test_what_a_node_of_an_older_version_remembered_counts_where_any_member_does(
     tmp_path: Path, node: Trusting
 ) -> None:
-    lab = trusting_of(settings_in(tmp_path / "lab"), FLEET)
-    other = trusting_of(settings_in(tmp_path / "other"), FLEET)
+    keyed = trusting_of(settings_in(tmp_path / "lab"))
+    other = trusting_of(settings_in(tmp_path / "other"))
     bare = named("app", 1, UNSIGNED, 0.0)
-    assert lab.admits(lab.adopt(bare)) and lab.adopt(bare) == other.adopt(bare)
+    assert keyed.admits(keyed.adopt(bare)) and keyed.adopt(bare) == other.adopt(bare)
     assert node.adopt(bare) == bare and not node.admits(bare), "it trusts by name"
     signed = record(by=(MALLORY,))
-    assert lab.adopt(signed) == signed and not lab.admits(signed)
+    assert keyed.adopt(signed) == signed and not keyed.admits(signed)

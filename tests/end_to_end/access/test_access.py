@@ -10,8 +10,8 @@ import pytest
 
 from strew.agent.trust import eviction
 from strew.security.certificates.holders import CertificateHolders, Holder
-from tests.end_to_end.access.locking import get, joined, locked
-from tests.support.virtual_hosts import FIRST, Host, with_key
+from tests.end_to_end.access.hosts import get, joined, serving
+from tests.support.virtual_hosts import FIRST, Host
 from tests.virtual.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -31,9 +31,7 @@ def instance(tracker: Host, name: str, token: str) -> Host:
 
 @pytest.mark.guard("An eviction revokes a certificate")
 def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtual: World) -> None:
-    tracker = with_key(virtual, "tracker").start("serve")
-    assert tracker.printed("access").startswith("not locked: every holder of the fleet key")
-    tracker.result("lock")
+    tracker = serving(virtual)
     alice = tracker.token("admin", "--name=alice")
     once = tracker.token("join", "--name=rack7", f"--token={alice}")
     retired, _ = instance(tracker, "web3", once), joined(tracker, "web4", "--zone=eu")
@@ -70,7 +68,7 @@ def test_a_forgotten_machine_is_listed_with_its_token_until_it_is_evicted(virtua
 
 @pytest.mark.guard("An eviction revokes a certificate")
 def test_an_eviction_first_names_the_tokens_that_end_with_it(virtual: World) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     laptop, stolen = (tracker.token("admin", f"--name={name}") for name in ("laptop", "stolen"))
     tracker.token("publish", "--name=ci", f"--token={laptop}")
     image = tracker.token("join", "--name=image", "--uses=9", f"--token={laptop}")
@@ -105,7 +103,7 @@ def test_one_command_evicts_all_that_a_leaked_join_token_has_let_in(
     virtual: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(eviction, "EVICTED_AT_ONCE", 2)
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     leaked = tracker.token("join", "--name=leaked", "--uses=9")
     intruder, own = instance(tracker, "intruder", leaked), joined(tracker, "own")
     tracker.stop()
@@ -125,7 +123,7 @@ def test_one_command_evicts_all_that_a_leaked_join_token_has_let_in(
 
 
 def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     image = tracker.token("join", "--name=image", "--uses=9", "--ephemeral")
     reader, authority = tracker.token("read"), get("/api/v1/authority")[1]
     stays, leaves, dies, evicted = (instance(tracker, name, image) for name in "abcd")
@@ -160,7 +158,7 @@ def test_instances_of_an_image_come_and_go_without_warnings(virtual: World) -> N
 
 
 def test_an_evicted_tracker_is_said_to_keep_the_secrets(virtual: World) -> None:
-    first = locked(virtual)
+    first = serving(virtual)
     second = Host(virtual, "second", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
     second.start("serve", f"--join={FIRST}")
     time.sleep(5)

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from strew.fleet_key import FleetKey
 from strew.security.certificates.holding import HeldCertificate
 from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, hears, push, shared_key
 from tests.end_to_end.access.enrolling import computers as computers
@@ -30,7 +29,7 @@ def test_a_node_waits_for_the_tracker_that_has_made_its_token(computers: list[Co
     one.node(STREW_JOIN_TOKEN=token)
     tracker.serve()
     time.sleep(5)
-    assert one.said("node at") and one.key == tracker.key
+    assert one.said("node at") and one.certified
 
 
 def test_a_node_may_start_before_the_first_tracker_of_its_machine(
@@ -44,6 +43,68 @@ def test_a_node_may_start_before_the_first_tracker_of_its_machine(
     assert node.is_alive and machine.said("node at"), machine.lines
 
 
+def test_processes_beside_their_issuer_need_no_token_and_leave_none(
+    computers: list[Computer],
+) -> None:
+    machine = computers[0]
+    first, second, node = (machine.home / name for name in ("first", "second", "node"))
+    machine.spawn("serve", f"--data={first}")
+    time.sleep(1)
+    machine.spawn("serve", "--join=127.0.0.1:7300", "--listen=127.0.0.1:7400", f"--data={second}")
+    machine.spawn("node", "--join=127.0.0.1:7300", f"--data={node}")
+    time.sleep(5)
+    for name in ("authority.key", "publisher.key"):
+        assert (second / name).read_bytes() == (first / name).read_bytes()
+        assert not (node / name).exists()
+    access = machine.result("access", "--at=127.0.0.1:7300")
+    assert sorted((each["tracker"], each["token_name"]) for each in access["machines"]) == [
+        (False, "admin.token"),
+        (True, ""),
+        (True, "admin.token"),
+    ]
+    assert {token["role"] for token in access["tokens"]} == {"admin"}
+    (first / "admin.token").unlink()
+    time.sleep(10)
+    assert len(machine.result("access", "--at=127.0.0.1:7300")["machines"]) == 3
+
+
+@pytest.mark.guard("An eviction revokes a certificate")
+def test_a_node_beside_its_tracker_follows_a_new_fleet_but_stays_evicted(
+    computers: list[Computer],
+) -> None:
+    machine = computers[0]
+    data = machine.home / "node"
+    words = ("node", "--join=127.0.0.1:7300", f"--data={data}")
+    for _ in range(2):
+        shutil.rmtree(machine.data, ignore_errors=True)
+        machine.serve()
+        node = machine.spawn(*words)
+        time.sleep(4)
+        assert (data / "tls/ca.pem").read_text() == (machine.data / "tls/ca.pem").read_text()
+        node.terminate()
+        assert node.wait(60) == 0
+        machine.stop()
+    machine.serve()
+    peer = (data / "node.id").read_text().strip()
+    machine.admin("evict", "--off", peer)
+    machine.spawn(*words)
+    time.sleep(10)
+    assert machine.said("was evicted from this fleet")
+    assert len(machine.result("access")["machines"]) == 1
+
+
+@pytest.mark.guard("Access is denied by default")
+def test_a_machine_without_a_join_token_is_told_how_to_get_one(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    assert "strew token new --role join" in one.printed(*one.node_words(), code=9)
+    serve = ("serve", f"--join={TRACKER}", f"--data={one.data}")
+    assert "--role join --tracker" in one.printed(*serve, code=9)
+    for role in ("admin", "publish", "read"):
+        said = one.printed(*one.node_words(), code=6, STREW_JOIN_TOKEN=tracker.token(role))
+        assert "is no join token" in said
+
+
 @pytest.mark.story
 @pytest.mark.guard("security hole")
 def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Computer]) -> None:
@@ -55,7 +116,7 @@ def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Compute
     one.node("--zone=eu/fra", STREW_JOIN_TOKEN=token)
     two.node(STREW_JOIN_TOKEN=token)
     assert (one.certified.zone, two.certified.zone) == ("eu/fra", "")
-    assert one.certified.digits != two.certified.digits and one.key == tracker.key
+    assert one.certified.digits != two.certified.digits
     assert (one.data / "node.id").read_text().strip() == one.certified.digits
     assert "used (2 of 2 uses)" in tracker.admin("token", "ls")
 
@@ -66,9 +127,7 @@ def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Compute
     for shown, reason in ((token, "is used up"), (expired, "has expired"), (wrong, "unknown")):
         assert reason in three.printed(*three.node_words(), code=6, STREW_JOIN_TOKEN=shown)
     assert files_of(tracker.data) == before
-    assert (
-        HeldCertificate(three.data).certificate is None and not (three.data / "fleet.key").exists()
-    )
+    assert HeldCertificate(three.data).certificate is None
 
 
 def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
@@ -80,7 +139,7 @@ def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
     one.node(STREW_JOIN_TOKEN=token)
     first = one.certified
     one.stop()
-    for name in ("tls/own.pem", "fleet.key", "node.id"):
+    for name in ("tls/own.pem", "tls/ca.pem", "node.id"):
         (one.data / name).unlink()
     assert "is used up" in one.printed(*one.node_words("--zone=b"), code=6, STREW_JOIN_TOKEN=token)
     one.node(STREW_JOIN_TOKEN=token)
@@ -102,70 +161,29 @@ def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
     time.sleep(1)
     said = one.printed(*one.node_words(), code=6, STREW_JOIN_TOKEN=token)
     assert "is not the tracker that made this join token" in said
-    assert not (one.data / "fleet.key").exists()
+    assert HeldCertificate(one.data).certificate is None
 
 
-@pytest.mark.guard("A machine cannot pass as another")
-def test_a_node_with_the_fleet_key_enrols_with_its_id_and_no_other_key_gets_that(
-    computers: list[Computer],
-) -> None:
-    tracker, one, two, *_ = computers
-    tracker.serve()
-    one.data.mkdir(mode=0o700)
-    (one.data / "node.id").write_text("ab" * 16)
-    one.node(STREW_FLEET_KEY=tracker.key)
-    assert one.certified.digits == "ab" * 16
-    one.stop()
-    tracker.stop()
-    tracker.serve()
-    two.data.mkdir(mode=0o700)
-    shutil.copy(one.data / "node.id", two.data)
-    two.node(STREW_FLEET_KEY=tracker.key)
-    assert HeldCertificate(two.data).certificate is None and two.said("belongs to another key")
-
-
-def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
-    computers: list[Computer],
-) -> None:
-    tracker, one, *_ = computers
-    tracker.serve()
-    one.node(STREW_FLEET_KEY=tracker.key)
-    tracker.stop()
-    for name in ("authority.key", "enrolled.jsonl"):
-        (tracker.data / name).unlink()
-    tracker.serve()
-    time.sleep(20)
-    assert (one.data / "tls/ca.pem").read_text() == (tracker.data / "tls/ca.pem").read_text()
-    assert tracker.token("join")
-
-
-# --- locked fleets --------------------------------------------------------------------------------
-
-
-def locked(computers: list[Computer]) -> str:
-    """Lock a tracker and three nodes, which have joined with the token that is returned."""
+def started(computers: list[Computer]) -> str:
+    """Start a tracker and three nodes, which have joined with the token that is returned."""
     tracker, *nodes, _ = computers
     tracker.serve()
     token = tracker.token("join", "--uses=9")
     for node in nodes:
         node.node(STREW_JOIN_TOKEN=token)
-    tracker.admin("lock")
     time.sleep(6)
     return token
 
 
-def test_the_command_that_a_token_prints_works_in_profile_strict(computers: list[Computer]) -> None:
-    tracker, one, two, *_ = computers
-    tracker.serve("--profile=strict")
+def test_the_command_that_a_token_prints_works(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
     printed = tracker.admin("token", "new", "--role=join", f"--at={TRACKER}")
     [line] = [line for line in printed.splitlines() if "STREW_JOIN_TOKEN" in line]
     variable, _, *words = shlex.split(line.replace("DIR", str(one.into)))
     one.spawn(*words, STREW_JOIN_TOKEN=variable.partition("=")[2])
     time.sleep(4)
     push(tracker, 1, one, STREW_TOKEN=tracker.token("publish"))
-    two.spawn(*two.node_words(), STREW_FLEET_KEY=tracker.key)
-    time.sleep(10)
-    assert HeldCertificate(two.data).certificate is None and not (two.into / "app").exists()
 
 
 def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
@@ -174,12 +192,12 @@ def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
     tracker, by_hand, by_token, *_ = computers
     folder, own = tracker.home / "ca", by_hand.home
     tracker.printed("key", "ca", str(folder))
-    tracker.serve("--profile=strict", f"--tls-issuer={folder}", "--allow-host=10.1.0.1")
+    tracker.serve(f"--tls-issuer={folder}", "--allow-host=10.1.0.1")
     by_hand.printed("key", "issue", "own", f"--ca={folder}", f"--host={by_hand.machine.host}")
     token = tracker.token("join", "--uses=2")
     [certificate] = [*own.rglob("own.pem"), *folder.rglob("own.pem")]
     files = (f"--tls-cert={certificate}", f"--tls-key={certificate.with_suffix('.key')}")
-    by_hand.node("--profile=strict", f"--tls-ca={folder}/ca.pem", *files, STREW_JOIN_TOKEN=token)
+    by_hand.node(f"--tls-ca={folder}/ca.pem", *files, STREW_JOIN_TOKEN=token)
     by_token.node(STREW_JOIN_TOKEN=token)
     push(tracker, 1, by_hand, by_token)
     assert shared_key(by_hand) == shared_key(by_token)
@@ -187,7 +205,7 @@ def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
 
 def test_certificates_renew_themselves_also_after_a_month(computers: list[Computer]) -> None:
     tracker, sleeper, off, gone, _ = computers
-    locked(computers)
+    started(computers)
     before = off.certified
     for node in (off, gone):
         node.stop()
@@ -206,11 +224,11 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
     computers: list[Computer],
 ) -> None:
     tracker, one, two, gone, pod = computers
-    token = locked(computers)
+    token = started(computers)
     reader = tracker.token("read", "--scope=app:*")
     push(tracker, 1, one, two, gone)
     old, peer = shared_key(gone), gone.certified.digits
-    assert hears(old, one) and not hears(FleetKey.parse(tracker.key), one)
+    assert hears(old, one)
     assert tracker.result("evict", gone.machine.host)["revoked"] == [token[:16]]
     push(tracker, 2, one, two)
     time.sleep(4.5)
@@ -235,17 +253,14 @@ def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
 
 
 @pytest.mark.guard("An eviction revokes a certificate")
-def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
+def test_a_laptop_is_evicted_by_its_token(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_, laptop = computers
     tracker.serve()
     one.node(STREW_JOIN_TOKEN=tracker.token("join"))
     token = tracker.token("publish", "--name=alice")
-    laptop.env |= {"STREW_FLEET_KEY": tracker.key, "STREW_TOKEN": token}
-    assert "strew lock" in tracker.admin("evict", "alice", code=3)
-    tracker.admin("lock")
-    time.sleep(6)
+    laptop.env["STREW_TOKEN"] = token
     push(laptop, 1, one)
     old = shared_key(one)
     tracker.admin("evict", "alice")
@@ -262,22 +277,16 @@ def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
 
 
 @pytest.mark.guard("Revocations survive a restored backup")
-@pytest.mark.parametrize("before_lock", [False, True])
-def test_an_eviction_survives_a_restored_backup(
-    computers: list[Computer], before_lock: bool
-) -> None:
+def test_an_eviction_survives_a_restored_backup(computers: list[Computer]) -> None:
     tracker, one, gone, *_ = computers
     tracker.serve()
     token = tracker.token("join", "--uses=9")
     for node in (one, gone):
         node.node(STREW_JOIN_TOKEN=token)
-    if not before_lock:
-        tracker.admin("lock")
     tracker.stop()
     backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
     tracker.serve()
     time.sleep(5)
-    tracker.admin("lock", "--force")
     tracker.admin("evict", gone.machine.host)
     time.sleep(5)
     for computer in (tracker, gone):
@@ -298,40 +307,19 @@ def test_an_eviction_survives_a_restored_backup(
 def test_a_machine_moves_to_another_zone_only_with_a_new_token(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
     tracker.serve()
-    one.node("--zone=eu", STREW_FLEET_KEY=tracker.key)
+    one.node("--zone=us", STREW_JOIN_TOKEN=tracker.token("join"))
     peer = one.certified.digits
     one.stop()
-    one.node("--zone=us", STREW_FLEET_KEY=tracker.key)
-    tracker.admin("lock")
-    time.sleep(1)
-    one.stop()
-    one.node("--zone=asia", STREW_FLEET_KEY=tracker.key)
+    one.node("--zone=asia")
     assert one.certified.zone == "us" and one.said("believe the zone in this node's certificate")
     one.stop()
     one.node("--zone=asia", STREW_JOIN_TOKEN=tracker.token("join"))
     assert (one.certified.digits, one.certified.zone) == (peer, "asia")
 
 
-def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
-    computers: list[Computer],
-) -> None:
-    tracker, second, one, gone, _ = computers
-    tracker.serve()
-    signer = tracker.data / "publisher.key"
-    second.serve(f"--join={TRACKER}", f"--sign-with={signer}", STREW_FLEET_KEY=tracker.key)
-    token = tracker.token("join", "--uses=2")  # beside the fleet key, it is not used for enrolling
-    for node in (one, gone):
-        node.node(STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=token)
-    assert second.certified and not (second.data / "authority.key").exists()
-    tracker.admin("lock")
-    assert tracker.result("evict", gone.machine.host)["revoked"] == [token[:16]]
-    time.sleep(6)
-    assert shared_key(second) == shared_key(one)
-
-
-def test_get_trusts_the_publisher_of_a_strict_fleet_on_its_machines(virtual: World) -> None:
+def test_get_trusts_the_publisher_of_a_fleet_on_its_machines(virtual: World) -> None:
     tracker, node = Computer(virtual, "tracker", 1), Computer(virtual, "node", 2)
-    tracker.serve("--profile=strict")
+    tracker.serve()
     node.node(STREW_JOIN_TOKEN=tracker.token("join"))
     (tracker.home / "file").write_text("content")
     tracker.printed("push", "file", "app:1", f"--at={TRACKER}")

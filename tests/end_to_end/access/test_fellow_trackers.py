@@ -15,10 +15,10 @@ from tests.end_to_end.access.enrolling import (
     Computer,
     computers,
     hears,
-    lock,
     readiness,
     shared_key,
     skip,
+    start_fleet,
 )
 from tests.end_to_end.access.two_trackers import BOTH, SECOND, join, push
 from tests.virtual.disks import used_bytes
@@ -28,13 +28,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 __all__ = ["computers"]
 
 
-def test_a_second_tracker_carries_a_locked_fleet_after_the_first_has_died(
+def test_a_second_tracker_carries_a_fleet_after_the_first_has_died(
     computers: list[Computer],
 ) -> None:
     first, second, one, late, ci = computers
-    lock(first, one)  # `one` has only the first in --join
+    start_fleet(first, one)  # `one` has only the first in --join
     join(second, first)
-    for name in ("fleet.key", "publisher.key", "authority.key"):
+    for name in ("publisher.key", "authority.key"):
         assert (second.data / name).read_bytes() == (first.data / name).read_bytes()
     revoked = first.token("publish")
     first.admin("token", "revoke", revoked[:16])
@@ -62,7 +62,7 @@ def test_trackers_at_rest_rarely_ask_each_other(
     computers: list[Computer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second, one, *_ = computers
-    lock(first, one)
+    start_fleet(first, one)
     join(second, first)
     second.admin("token", "revoke", first.token("read")[:16])
     time.sleep(2)
@@ -75,7 +75,7 @@ def test_trackers_at_rest_rarely_ask_each_other(
 @pytest.mark.guard("Only a tracker gets the secrets of the trackers")
 def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) -> None:
     first, second, one, *_ = computers
-    lock(first)
+    start_fleet(first)
     serve = ("serve", f"--join={TRACKER}", f"--data={second.data}")
     for_nodes, for_trackers = first.token("join"), first.token("join", "--tracker")
     assert "is for nodes" in second.printed(*serve, STREW_JOIN_TOKEN=for_nodes, code=6)
@@ -93,7 +93,7 @@ def test_only_a_token_for_trackers_gives_the_secrets(computers: list[Computer]) 
 
 def test_a_tracker_gets_lost_secrets_back_from_another(computers: list[Computer]) -> None:
     first, second, *_ = computers
-    lock(first)
+    start_fleet(first)
     join(second, first)
     second.stop()
     token = first.token("read")
@@ -109,7 +109,7 @@ def test_a_tracker_gets_lost_secrets_back_from_another(computers: list[Computer]
 
 def test_a_tracker_names_the_signing_key_that_it_cannot_get_back(computers: list[Computer]) -> None:
     first, second, *_ = computers
-    lock(first)
+    start_fleet(first)
     join(second, first)
     token = first.token("join", "--tracker")
     first.stop()
@@ -125,7 +125,7 @@ def test_a_tracker_that_has_missed_a_join_says_that_an_eviction_leaves_the_token
     computers: list[Computer],
 ) -> None:
     first, second, one, *_ = computers
-    lock(first)
+    start_fleet(first)
     join(second, first)
     second.stop()
     token = first.token("join", "--uses=2")
@@ -144,34 +144,10 @@ def test_a_tracker_that_has_missed_a_join_says_that_an_eviction_leaves_the_token
     assert token[:16] not in first.admin("access")
 
 
-@pytest.mark.parametrize("locker", [0, 1])
-def test_a_lock_makes_the_authority_of_trackers_that_join_each_other(
-    computers: list[Computer], locker: int
-) -> None:
-    first, second, one, *_ = computers
-    key, signer = "ab" * 32, first.data / "publisher.key"
-    first.env["STREW_FLEET_KEY"] = second.env["STREW_FLEET_KEY"] = key
-    first.serve(f"--join={BOTH}", STREW_FLEET_KEY=key)
-    assert "may have the authority" in first.admin("lock", code=5)
-    second.serve(f"--join={BOTH}", f"--sign-with={signer}", STREW_FLEET_KEY=key)
-    one.node(f"--join={SECOND}", STREW_FLEET_KEY=key)
-    time.sleep(5)
-    assert not any((computer.data / "authority.key").exists() for computer in (first, second))
-    computers[locker].admin("lock")
-    time.sleep(8)
-    assert (second.data / "authority.key").read_bytes() == (
-        first.data / "authority.key"
-    ).read_bytes()
-    computers[locker].service.kill()
-    skip(8 * DAY_S, computers)
-    time.sleep(20)
-    push(computers[1 - locker], 1, one, STREW_FLEET_KEY=key)
-
-
 @pytest.mark.guard("Revocations survive a restored backup")
 def test_evictions_outlast_the_signing_key_and_a_full_disk(computers: list[Computer]) -> None:
     tracker, one, gone, *_ = computers
-    lock(tracker, one, gone)
+    start_fleet(tracker, one, gone)
     peer, old = gone.certified.digits, publisher_key(tracker.data).public.text
     tracker.machine.disk.size_bytes = used_bytes(tracker.machine)
     tracker.admin("evict", peer)

@@ -1,4 +1,4 @@
-"""`strew forget` takes a retired machine out of a fleet of processes, without a new key."""
+"""`strew forget` takes a retired machine out of a fleet of processes."""
 
 import re
 from pathlib import Path
@@ -76,7 +76,7 @@ def test_all_processes_forget_a_dead_machine_also_over_restarts(
         assert fleet.call("push", path, "app:1", *flags).code == 0
 
 
-def test_a_machine_is_forgotten_in_profile_strict(tmp_path: Path) -> None:
+def test_a_machine_is_forgotten_with_hand_made_certificates(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:
         retired = fleet.machine("retired")
         fleet.knows("retired")

@@ -9,14 +9,14 @@ import pytest
 from strew.security.certificates.holding import HeldCertificate
 from tests.end_to_end.access.enrolling import (
     DAY_S,
-    TRACKER,
     Computer,
     computers,
-    lock,
     push,
     readiness,
     skip,
+    start_fleet,
 )
+from tests.support.virtual_hosts import KEY
 from tests.virtual.disks import used_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -26,7 +26,7 @@ __all__ = ["computers"]
 
 def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     push(tracker, 1, one)
     before = (tracker.data / "tls/own.pem").read_bytes()
     tracker.machine.disk.size_bytes = used_bytes(tracker.machine) // 2
@@ -51,7 +51,7 @@ def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     one.stop()
     one.machine.epoch_s -= 400 * DAY_S
     one.node()
@@ -70,10 +70,10 @@ def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
     tracker, one, *_ = computers
     for computer in (tracker, one):
         computer.machine.epoch_s += 7200
-    tracker.serve()
-    token = tracker.token("join", "--uses=9", "--for=1d")
     is_key = credential == "fleet key"
-    one.node(**{"STREW_FLEET_KEY": tracker.key} if is_key else {"STREW_JOIN_TOKEN": token})
+    tracker.serve(STREW_FLEET_KEY=KEY.text * is_key)
+    token = tracker.token("join", "--uses=9", "--for=1d")
+    one.node(**{"STREW_FLEET_KEY": KEY.text} if is_key else {"STREW_JOIN_TOKEN": token})
     for computer in (tracker, one):
         computer.machine.epoch_s -= 7200
     time.sleep(10)
@@ -90,7 +90,7 @@ def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
 ) -> None:
     """Its clock is behind, so the dates say that the intruder came before the revocation."""
     tracker, one, intruder, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     token = tracker.token("join", "--uses=9", "--for=1d")
     tracker.stop()
     backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
@@ -117,7 +117,7 @@ def test_an_instance_stays_if_its_tracker_had_an_old_date_for_a_moment(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker)
+    start_fleet(tracker)
     token = tracker.token("join", "--ephemeral")
     one.node(STREW_JOIN_TOKEN=token)
     tracker.admin("token", "revoke", token[:16])
@@ -135,7 +135,7 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     peer = one.certified.digits
     shutil.rmtree(one.data / "tls")
     time.sleep(2)
@@ -147,11 +147,8 @@ def test_a_node_gets_back_what_it_can_prove_and_names_what_it_cannot(
         assert one.certified.digits == peer == (one.data / "node.id").read_text().strip()
         assert HeldCertificate(one.data).pem is not None and readiness(one) == 200
     one.stop()
-    for name in ("tls/own.key", "fleet.key"):
-        (one.data / name).rename(one.data / "aside")
-        assert name in one.printed(*one.node_words(), code=9)
-        (one.data / "aside").rename(one.data / name)
     (one.data / "tls/own.key").unlink()
+    assert "tls/own.key" in one.printed(*one.node_words(), code=9)
     one.node(STREW_JOIN_TOKEN=tracker.token("join"))
     push(tracker, 1, one)
 
@@ -161,9 +158,9 @@ def test_a_tracker_that_has_lost_a_secret_names_it_and_does_not_start(
     computers: list[Computer],
 ) -> None:
     tracker, *_ = computers
-    lock(tracker)
+    start_fleet(tracker)
     tracker.stop()
-    for name in ("authority.key", "publisher.key", "fleet.key"):
+    for name in ("authority.key", "publisher.key"):
         (tracker.data / name).rename(tracker.data / "aside")
         assert f"has lost '{tracker.data / name}'" in tracker.admin("serve", code=9)
         (tracker.data / "aside").rename(tracker.data / name)
@@ -172,15 +169,3 @@ def test_a_tracker_that_has_lost_a_secret_names_it_and_does_not_start(
     tracker.lines.clear()
     time.sleep(2)
     assert tracker.said("has lost"), "it tells while the file can still be restored"
-
-
-def test_a_node_beside_a_locked_tracker_uses_its_join_token(computers: list[Computer]) -> None:
-    tracker, *_ = computers
-    lock(tracker)
-    data = tracker.data.with_name("node")
-    words = ("node", f"--join={TRACKER}", f"--data={data}")
-    node = tracker.spawn(
-        *words, STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=tracker.token("join")
-    )
-    time.sleep(4)
-    assert node.is_alive and HeldCertificate(data).is_valid(), tracker.lines

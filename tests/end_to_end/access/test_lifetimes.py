@@ -10,7 +10,7 @@ import pytest
 from strew.api.formats.lifetimes import DAY_S
 from strew.security.certificates.own import files_in
 from strew.security.key_files import publisher_key
-from tests.end_to_end.access.locking import get
+from tests.end_to_end.access.hosts import get
 from tests.fleets.checkers.views_asking import Metrics
 from tests.support.processes import until
 from tests.support.virtual_hosts import FIRST, Host, with_key
@@ -87,8 +87,7 @@ def test_signatures_renew_themselves_after_the_first_tracker_has_died(world: Wor
 
 
 def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world: World) -> None:
-    first = with_key(world, "first").start("serve")
-    first.result("lock")
+    first = Host(world, "first").start("serve")
     ci = first.token("publish", "--name=secret-ci")
     first.token("publish", "--name=job", "--for=1d")
     image = first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
@@ -130,8 +129,7 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
 
 
 def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
-    first = with_key(world, "first").start("serve")
-    first.result("lock")
+    first = Host(world, "first").start("serve")
     token = first.token("join", "--uses=3")
     early, evicted, left = (
         Host(world, name, STREW_JOIN_TOKEN=token).join() for name in ("early", "evicted", "left")
@@ -168,8 +166,7 @@ def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
 
 
 def test_a_tracker_with_a_full_disk_is_ready_and_announces_its_trouble(world: World) -> None:
-    first = with_key(world, "first").start("serve")
-    first.result("lock")
+    first = Host(world, "first").start("serve")
     read = first.token("read", "--scope=*")
     first.machine.disk.failing = 1.0
     skip(world, 5)
@@ -189,7 +186,6 @@ def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
         first.result("key", "issue", name, *flags)
         files = {"CA": "ca/ca.pem", "CERT": f"{name}.pem", "KEY": f"{name}.key"}
         host.env |= {f"STREW_TLS_{key}": str(first.home / file) for key, file in files.items()}
-        host.env["STREW_PROFILE"] = "strict"
     first.start("serve")
     node.join(f"--trust={publisher_key(first.data).public.text}")
     skip(world, 14)

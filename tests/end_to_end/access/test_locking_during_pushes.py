@@ -1,4 +1,4 @@
-"""A fleet is locked, and evicts a machine, while versions are pushed."""
+"""The fleet key ends, and a machine is evicted, while versions are pushed."""
 
 import threading
 from collections.abc import Callable, Iterator

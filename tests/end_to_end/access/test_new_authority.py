@@ -13,7 +13,14 @@ from strew.errors import DiskError
 from strew.security.access.tokens import pin_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
-from tests.end_to_end.access.enrolling import TRACKER, Computer, computers, hears, lock, shared_key
+from tests.end_to_end.access.enrolling import (
+    TRACKER,
+    Computer,
+    computers,
+    hears,
+    shared_key,
+    start_fleet,
+)
 from tests.end_to_end.access.two_trackers import join, push
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -41,7 +48,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     computers: list[Computer],
 ) -> None:
     first, second, one, off, ci = computers
-    lock(first, one, off)
+    start_fleet(first, one, off)
     join(second, first)
     image, reader = first.token("join", "--uses=9"), first.token("read", "--scope=app:*")
     ci.env["STREW_TOKEN"] = first.token("publish")
@@ -85,7 +92,7 @@ def test_a_node_follows_new_authorities_that_come_before_it_can_listen_again(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     for _ in range(4):
         tracker.admin("lock", "--new-authority")
         tracker.stop()
@@ -100,7 +107,7 @@ def test_a_node_follows_a_new_authority_soon_after_an_outage_of_its_tracker(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     for outage_s in (100, 200, 400):
         one.stop()
         tracker.admin("lock", "--new-authority", "--force")
@@ -116,7 +123,7 @@ def test_an_evicted_node_names_its_eviction_after_a_new_authority(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
-    lock(tracker, one)
+    start_fleet(tracker, one)
     tracker.admin("evict", one.machine.host)
     tracker.admin("lock", "--new-authority")
     time.sleep(90)
@@ -130,7 +137,7 @@ def test_a_new_authority_is_saved_when_its_command_ends(
     computers: list[Computer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tracker = computers[0]
-    lock(tracker)
+    start_fleet(tracker)
     old, save = authority_of(tracker), HeldCertificate.save
     monkeypatch.setattr(HeldCertificate, "save", lambda held: time.sleep(2) or save(held))
     tracker.admin("lock", "--new-authority")
@@ -141,7 +148,7 @@ def test_a_node_without_a_stream_asks_rarely_and_follows_a_new_authority(
     computers: list[Computer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tracker, one, two, *_ = computers
-    lock(tracker, one, two)
+    start_fleet(tracker, one, two)
     two.stop()
     words = [word for word in two.node_words() if not word.startswith("--join")]
     two.service = two.spawn(*words, f"--join={one.machine.host}:7301")
@@ -160,7 +167,7 @@ def test_a_node_without_a_stream_asks_rarely_and_follows_a_new_authority(
 
 def test_admin_tokens_outlast_new_authorities_and_a_restart(computers: list[Computer]) -> None:
     trackers = first, second = computers[:2]
-    lock(first)
+    start_fleet(first)
     join(second, first)
     before = [admin_token_of(tracker) for tracker in trackers]
     for _ in range(2):
@@ -178,7 +185,7 @@ def test_admin_tokens_outlast_new_authorities_and_a_restart(computers: list[Comp
 def test_a_new_admin_token_pins_the_new_authority(computers: list[Computer]) -> None:
     """With the old pin, its holder would trust whoever has stolen the old authority."""
     trackers = first, second = computers[:2]
-    lock(first)
+    start_fleet(first)
     join(second, first)
     old_pin = pin_of(first.token("join"))
     first.admin("lock", "--new-authority")
@@ -194,7 +201,7 @@ def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_after
     computers: list[Computer],
 ) -> None:
     first, second, one, *_ = computers
-    lock(first, one)
+    start_fleet(first, one)
     join(second, first)
     second.stop()
     assert "m2 at 10.1.0.2 is a tracker that is away" in first.admin(
@@ -214,7 +221,7 @@ def test_a_tracker_that_misses_a_new_authority_is_named_before_and_says_so_after
 
 def test_a_new_authority_that_cannot_be_saved_is_a_failure(computers: list[Computer]) -> None:
     first, _, one, *_ = computers
-    lock(first, one)
+    start_fleet(first, one)
     old, saved = authority_of(first), first.data / "tls/ca.pem"
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(HeldCertificate, "save", refuse_to_save)

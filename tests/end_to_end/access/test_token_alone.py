@@ -1,6 +1,5 @@
-"""A token is enough for all that its role allows, on a machine that has never had the fleet key."""
+"""A token is enough for all that its role allows."""
 
-import json
 import re
 import shlex
 import time
@@ -15,8 +14,6 @@ import strew
 from strew.cli import main
 from strew.cli.call import root_app
 from strew.security.access.tokens import id_of
-from strew.security.vault import TOKENS_FILE
-from tests.end_to_end.access.locking import get
 from tests.mirrors.web_server import Source
 from tests.support.processes import Done, until
 from tests.support.virtual_hosts import CONTENT, FIRST, Host
@@ -61,7 +58,7 @@ TABLE = (
     Row("evict", ADMIN, "spare --user"),
 )
 
-APART = {"doctor", "top", "token read"}
+APART = {"doctor", "top"}
 """`check_the_others` runs these, except `top`, which needs a terminal and reads as `status`."""
 
 LOCAL = {"share", "cp", "config", "config show", "sim"}
@@ -127,16 +124,10 @@ def typed(host: Host, line: str) -> Done:
     return host.run_plain(*words[len(env) + 1 :], **env)
 
 
-def has_key(host: Host, tracker: Host) -> bool:
-    key = (tracker.data / "fleet.key").read_bytes().strip()
-    return any(key in path.read_bytes() for path in host.home.rglob("*") if path.is_file())
-
-
 @pytest.mark.slow
 @pytest.mark.guard("Access is denied by default")
-@pytest.mark.parametrize("is_locked", [False, True], ids=["open", "locked"])
 def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
-    virtual: World, flags: dict[str, set[str]], address: str, is_locked: bool
+    virtual: World, flags: dict[str, set[str]], address: str
 ) -> None:
     tracker = Host(virtual, "tracker").start("serve", f"--mirror-upstream={virtual.here.host}")
     joining = tracker.token("join", "--uses=9")
@@ -146,8 +137,6 @@ def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
         time.sleep(3)
         gone.stop()
     time.sleep(60)
-    if is_locked:
-        tracker.result("lock")
     tracker.push(0, size=1000)
     facts = {"artifact": tracker.push(1, size=1000).final["artifact"], "address": address}
     content = (tracker.home / "secret-file").read_bytes()
@@ -164,9 +153,7 @@ def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
             )
             done = host.run(*row.command.split(), *words.split())
             said = f"{role}: {row.command} {words}: {done.out}{done.err}"
-            if row.command == "evict" and role in READ and not is_locked:
-                assert "not locked" in done.final["message"], said
-            elif role not in row.roles:
+            if role not in row.roles:
                 assert done.code == 6 and f"role {row.roles[0]}" in done.final["hint"], said
                 own = re.sub(r"'strew .*?'", "", done.final["hint"])
                 assert set(re.findall(r"--[a-z-]+", own)) <= flags[row.command], said
@@ -176,10 +163,6 @@ def test_each_role_runs_what_it_allows_and_hears_what_the_rest_needs(
             assert (host.home / "got").read_bytes() == (host.home / "file").read_bytes() == content
         check_the_others(host, role)
         check_functions(host, role)
-        assert not has_key(host, tracker)
-    own = tracker.run("token", "read")
-    assert own.code == (9 if is_locked else 0), own.out
-    assert is_locked or get("/metrics", own.final["token"])[0] == 200
 
 
 def check_the_others(host: Host, role: str) -> None:
@@ -189,7 +172,6 @@ def check_the_others(host: Host, role: str) -> None:
     assert ("access" in found) == (role in READ), found
     assert ("version" in found) == (role in PUBLISH), found
     assert role in PUBLISH or "role publish" in found["reached"]["remedy"]
-    assert "--role read" in host.run("token", "read").final["hint"]
 
 
 def check_functions(host: Host, role: str) -> None:
@@ -210,34 +192,8 @@ def check_functions(host: Host, role: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("Only a publish token gets the fleet key")
-def test_only_a_new_publish_token_gets_the_fleet_key(virtual: World) -> None:
-    tracker = Host(virtual, "tracker").start("serve")
-    earlier = tracker.token("publish")
-    tracker.stop()
-    saved = json.loads((tracker.data / TOKENS_FILE).read_text())
-    assert saved["tokens"][-1].pop("gets_key")
-    (tracker.data / TOKENS_FILE).write_text(json.dumps(saved))
-    tracker.start()
-    new, read = tracker.token("publish"), tracker.token("read", "--scope=*")
-    builder = Host(virtual, "builder")
-    refused = builder.push(1, STREW_TOKEN=earlier)
-    assert refused.code == 9 and "without that right" in refused.final["message"]
-    refused = builder.run("get", "secret-app:1", "--stay", STREW_TOKEN=read)
-    assert refused.code == 9 and "role publish is needed" in refused.final["message"]
-    for authority in ("", get("/api/v1/authority")[1]):  # a bearer token can be a copy
-        assert list(json.loads(get("/api/v1/fleet-key", new, authority)[1])) == ["reason"]
-    assert builder.push(1, STREW_TOKEN=new).code == 0
-    lines = map(json.loads, (tracker.data / "audit.log").read_text().splitlines())
-    assert [line["token"] for line in lines if line["event"] == "fleet-key"][:1] == [id_of(new)]
-    tracker.result("token", "revoke", new)
-    assert "was revoked" in builder.push(2, STREW_TOKEN=new).final["message"]
-
-
-@pytest.mark.slow
 def test_the_first_certificate_comes_from_any_tracker_that_answers(virtual: World) -> None:
     tracker = Host(virtual, "tracker").start("serve")
-    tracker.result("lock")
     at = f"10.1.0.99:7300,{FIRST}"
     builder = Host(virtual, "builder", STREW_TOKEN=tracker.token("publish"), STREW_AT=at)
     assert builder.push(1).code == 0
@@ -253,9 +209,7 @@ def test_a_scope_that_is_too_long_is_refused_for_that_reason(virtual: World) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["serve", "node"])
-def test_the_printed_commands_join_and_publish_without_the_fleet_key(
-    virtual: World, command: str
-) -> None:
+def test_the_printed_commands_join_and_publish(virtual: World, command: str) -> None:
     def printed(lines: list[str], part: str) -> str:
         return str(until(lambda: [line for line in lines if part in line], part, 10)[0])
 
@@ -265,9 +219,6 @@ def test_the_printed_commands_join_and_publish_without_the_fleet_key(
     join, publish = (
         printed(typed(first, printed(welcome, f"--role {role}")).err.splitlines(), "TOKEN=")
         for role in ("join", "publish")
-    )
-    assert (first.data / "fleet.key").read_text().strip() not in str(
-        [welcome, service.stderr.lines]
     )
     variable, _, *words = shlex.split(join)
     node.spawn(*words, **dict([variable.split("=")]))

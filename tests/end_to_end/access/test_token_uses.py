@@ -17,8 +17,8 @@ from tests.end_to_end.access.enrolling import (
     TRACKER,
     Computer,
     computers,
-    lock,
     skip,
+    start_fleet,
     states,
 )
 from tests.end_to_end.access.two_trackers import SECOND, join
@@ -32,16 +32,13 @@ __all__ = ["computers"]
 THIRD = "10.1.0.3:7300"
 
 
-def let_in(token: str, trackers: Sequence[str], *, key_only: bool = False) -> int:
+def let_in(token: str, trackers: Sequence[str]) -> int:
     """Ask at all these addresses at once, each time as a new machine. Returns how many got in."""
 
     async def ask(tracker: str) -> bool:
         try:
             async with without_certificate(parse_address(tracker)) as client:
-                if key_only:
-                    await client.join(token)
-                else:
-                    await enrol(client, token, request_of(new_key()), "0" * 32, "")
+                await enrol(client, token, request_of(new_key()), "0" * 32, "")
         except StrewError as error:
             assert "is used up" in error.message or "failed join attempts" in error.message
             return False
@@ -56,7 +53,7 @@ def let_in(token: str, trackers: Sequence[str], *, key_only: bool = False) -> in
 @pytest.fixture
 def trackers(computers: list[Computer]) -> list[Computer]:
     first, second, *_ = computers
-    lock(first)
+    start_fleet(first)
     join(second, first)
     return [first, second]
 
@@ -68,9 +65,9 @@ def test_of_machines_that_start_together_exactly_the_uses_get_in(
     first, second, third, *_ = computers
     join(third, first)
     second.machine.delay_s = 0.05
-    for uses, key_only in ((1, False), (20, False), (4, True)):
+    for uses in (1, 20):
         token = second.token("join", "--name=web", f"--uses={uses}")
-        assert let_in(token, [TRACKER, SECOND, THIRD] * uses, key_only=key_only) == uses
+        assert let_in(token, [TRACKER, SECOND, THIRD] * uses) == uses
         assert all(states(each)["web"] == ("used", uses) for each in (first, second, third))
     token = first.token("join", "--uses=3")
     first.stop()

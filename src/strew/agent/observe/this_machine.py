@@ -43,6 +43,8 @@ class ThisMachine:
         self._facts = MachineFacts(
             name=_ODD.sub("", socket.gethostname())[:NAME_CHARS_MAX],
             version=_ODD.sub("", __version__)[:NAME_CHARS_MAX],
+            wire="locked",
+            certified=True,
             plain_payload=settings.plain_payload,
         )
         self._read_disks()

@@ -1,13 +1,13 @@
-"""A locked fleet of virtual machines, and requests to it as curl sends them."""
+"""A fleet of virtual machines, and requests to it as curl sends them."""
 
 from __future__ import annotations
 
 import ssl
+import time
 import urllib.error
 import urllib.request
 
-from tests.support.processes import until
-from tests.support.virtual_hosts import FIRST, Host, with_key
+from tests.support.virtual_hosts import FIRST, Host
 from tests.virtual.world import World
 
 
@@ -24,13 +24,11 @@ def get(path: str, token: str = "", authority: str = "", at: str = FIRST) -> tup
             return error.code, error.read().decode()
 
 
-def locked(world: World) -> Host:
-    tracker = with_key(world, "tracker").start("serve")
-    tracker.result("lock")
-    return tracker
+def serving(world: World) -> Host:
+    return Host(world, "tracker").start("serve")
 
 
 def joined(tracker: Host, name: str, *flags: str) -> Host:
     host = Host(tracker.world, name, STREW_JOIN_TOKEN=tracker.token("join")).join(*flags)
-    until(lambda: host.state == "locked", "the node to hear of the lock", 10)
+    time.sleep(1)
     return host

@@ -1,4 +1,4 @@
-"""What the users of a locked fleet are told when something is refused, lost or left open."""
+"""What the users of a fleet are told when something is refused, lost or left open."""
 
 from __future__ import annotations
 
@@ -8,21 +8,13 @@ import ssl
 import time
 import urllib.request
 
-import msgspec
 import pytest
 
-from strew import clocks
 from strew.agent.fleet.saved_names import NAMES_FILE
-from strew.discovery.announce.naming import withdrawal_of
-from strew.discovery.gossip.protocol import Named
-from strew.protocol.records import Eviction, Revocation, Spent
 from strew.security.certificates.authority import Authority
-from strew.security.trust.keys import member_key
-from strew.security.trust.signing import Signatory
-from strew.security.vault import Vault
-from tests.end_to_end.access.locking import get, joined, locked
+from tests.end_to_end.access.hosts import get, joined, serving
 from tests.support.processes import until
-from tests.support.virtual_hosts import FIRST, KEY, Host, started, with_key
+from tests.support.virtual_hosts import FIRST, Host, started, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
@@ -35,30 +27,8 @@ def failed_checks(host: Host) -> str:
 
 
 @pytest.mark.slow
-def test_a_lock_lists_tokens_without_a_pin_and_their_refusal_says_why(virtual: World) -> None:
-    tracker = with_key(virtual, "tracker")
-    tracker.with_only_an_id()
-    vault = Vault(tracker.data)
-    vault.own_admin_token()
-    vault.revoke(vault.make("publish")[0].id)
-    publish, join = vault.make("publish")[1], vault.make("join")[1]
-    read = vault.make("read", scope="*")[1]
-    tracker.start("serve").token("publish")
-    listed = tracker.result("lock", "--dry-run")["shut_out"]
-    assert [each["name"] for each in listed] == [token[:16] for token in (publish, join, read)]
-    assert tracker.run("lock").code == 9
-    tracker.result("lock", "--force")
-    for done in (
-        with_key(virtual, "builder", STREW_TOKEN=publish).push(1),
-        Host(virtual, "reader", STREW_TOKEN=read).run("get", "secret-app:1"),
-        Host(virtual, "new", STREW_JOIN_TOKEN=join).run("node", f"--join={FIRST}"),
-    ):
-        assert done.code == 6 and "without a pin" in done.out, done.out
-
-
-@pytest.mark.slow
 def test_a_script_that_still_has_the_fleet_key_downloads_with_its_token(virtual: World) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     joined(tracker, "node")
     assert tracker.push(1).code == 0
     reader = with_key(virtual, "reader", STREW_TOKEN=tracker.token("read", "--scope=*"))
@@ -67,14 +37,14 @@ def test_a_script_that_still_has_the_fleet_key_downloads_with_its_token(virtual:
 
 
 def test_a_mistyped_join_token_is_named(virtual: World) -> None:
-    mistyped = locked(virtual).token("join")[:-1] + "_"
+    mistyped = serving(virtual).token("join")[:-1] + "_"
     done = Host(virtual, "new", STREW_JOIN_TOKEN=mistyped).run("node", f"--join={FIRST}")
     assert done.code == 6 and "mistyped" in done.out
 
 
 @pytest.mark.slow
 def test_only_a_node_that_has_joined_starts_without_its_token_file(virtual: World) -> None:
-    tracker, host = locked(virtual), Host(virtual, "a")
+    tracker, host = serving(virtual), Host(virtual, "a")
     file = host.home / "join.token"
     flag = "--join-token=./join.token"
     assert "does not exist" in host.run("node", f"--join={FIRST}", flag).out
@@ -88,9 +58,9 @@ def test_only_a_node_that_has_joined_starts_without_its_token_file(virtual: Worl
 
 @pytest.mark.slow
 def test_those_who_were_shut_out_are_told_so(virtual: World) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     host, token = joined(tracker, "a"), tracker.token("publish")
-    builder = with_key(virtual, "builder", STREW_TOKEN=token)
+    builder = Host(virtual, "builder", STREW_TOKEN=token)
     assert builder.push(1).code == 0
     tracker.result("token", "revoke", token[:16])
     tracker.result("evict", "10.1.0.2")
@@ -102,7 +72,7 @@ def test_those_who_were_shut_out_are_told_so(virtual: World) -> None:
 
 @pytest.mark.slow
 def test_an_eviction_names_earlier_installations(virtual: World) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     host = joined(tracker, "a")
     joined(tracker, "b")
     earlier = (host.data / "node.id").read_text().strip()
@@ -117,7 +87,7 @@ def test_an_eviction_names_earlier_installations(virtual: World) -> None:
 
 @pytest.mark.slow
 def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
-    host, clone = joined(locked(virtual), "a"), Host(virtual, "clone")
+    host, clone = joined(serving(virtual), "a"), Host(virtual, "clone")
     host.stop()
     shutil.copytree(host.data, clone.data)
     host.start()
@@ -131,7 +101,7 @@ def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("days", [-10, 1])
 def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
-    token, certify = locked(virtual).token("join"), Authority.certify
+    token, certify = serving(virtual).token("join"), Authority.certify
     ahead = datetime.timedelta(days=days)
     monkeypatch.setattr(
         Authority, "certify", lambda *given: certify(*given[:4], given[4] + ahead, *given[5:])
@@ -151,7 +121,6 @@ def test_plain_payload_is_shown(virtual: World) -> None:
     time.sleep(5)
     found = plain.run("doctor").out
     assert "plain-payload" in found and "traffic is encrypted" not in found
-    tracker.result("lock")
     status = tracker.spawn("status")
     assert status.wait(60) == 0
     [line] = [line for line in status.stdout.read().splitlines() if "in clear" in line]
@@ -159,7 +128,7 @@ def test_plain_payload_is_shown(virtual: World) -> None:
 
 
 def test_the_names_in_a_certificate_are_accepted_as_hosts(virtual: World) -> None:
-    locked(virtual)
+    serving(virtual)
     context = ssl.create_default_context(cadata=get("/api/v1/authority")[1])
     for name in ("node.strew.internal", "tracker.strew.internal"):
         request = urllib.request.Request(f"https://{FIRST}/healthz", headers={"Host": name})
@@ -172,7 +141,7 @@ def test_the_names_in_a_certificate_are_accepted_as_hosts(virtual: World) -> Non
 def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
     virtual: World,
 ) -> None:
-    tracker = locked(virtual)
+    tracker = serving(virtual)
     seen = tracker.home / "environment"
     joined(tracker, "a", f"--run=env > {seen}")
     assert tracker.push(1).code == 0
@@ -205,7 +174,7 @@ def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World
     assert ahead.push(1, f"--at={ahead.machine.host}:7300").code == 0 and one.has(1)
     ahead.stop()
     tracker.result("lock", "--force")
-    until(lambda: one.state == "locked", "the node to hear of the lock", 5)
+    time.sleep(5)
     one.stop()
     one.start()
     time.sleep(5)
@@ -215,7 +184,7 @@ def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World
 
 @pytest.mark.slow
 @pytest.mark.guard("No replay")
-def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: World) -> None:
+def test_a_node_refuses_older_versions_and_says_so(virtual: World) -> None:
     tracker, one = with_key(virtual, "tracker").start("serve"), with_key(virtual, "a").join()
     time.sleep(5)
     assert tracker.push(1).code == 0
@@ -224,13 +193,12 @@ def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: Wo
     tracker.start()
     time.sleep(5)
     assert tracker.push(2).code == 0
-    tracker.result("lock")
     time.sleep(5)
     for host in (one, tracker):
         host.stop()
     (one.data / NAMES_FILE).unlink()
     tracker.data = backup
-    tracker.start("serve", "--profile=strict")
+    tracker.start("serve")
     log = one.start().service.stderr.lines
     time.sleep(30)
     assert one.has(2) and any("has a later date" in line for line in log), log
@@ -238,32 +206,3 @@ def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: Wo
     (one.home / "in/secret-file").unlink()  # as the hint says
     one.start()
     until(lambda: one.has(1), "the older version", 60)
-
-
-@pytest.mark.slow
-@pytest.mark.guard("Only the tracker locks")
-def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: World) -> None:
-    tracker, one, other = started(virtual, "serve")
-    token, peer = tracker.token("publish"), (one.data / "node.id").read_text().strip()
-    other.stop()
-    sign = Signatory([member_key(KEY)], 0.0).sign_withdrawal
-    records = [
-        Named(sign(withdrawal_of(record, 0, clocks.unix_s())), ())
-        for record in (Eviction(peer), Revocation(token[:16], Spent(True)))
-    ]
-    (other.data / NAMES_FILE).write_bytes(msgspec.json.encode(records))
-    other.start()
-    time.sleep(10)
-    assert "strew.evicted" in (tracker.data / NAMES_FILE).read_text()
-    tracker.result("lock", "--force")
-    time.sleep(5)
-    pushed = with_key(virtual, "builder", STREW_TOKEN=token).push(1)
-    assert pushed.code == 0 and one.has(1), pushed.out
-
-
-@pytest.mark.slow
-@pytest.mark.guard("The fleet key is not enough")
-def test_a_machine_that_joins_a_locked_fleet_is_locked_before_it_listens(virtual: World) -> None:
-    host = Host(virtual, "a", STREW_JOIN_TOKEN=locked(virtual).token("join"))
-    host.machine.delay_s = 0.1
-    assert host.join().state == "locked"

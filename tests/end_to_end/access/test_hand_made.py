@@ -1,4 +1,4 @@
-"""A fleet of profile strict as real processes: it works, and nobody else gets in."""
+"""A fleet with hand-made certificates as real processes: it works, and nobody else gets in."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def test_a_staged_folder_spreads_while_it_is_uploaded(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_doctor_looks_at_a_strict_fleet(fleet: Strict) -> None:
+def test_doctor_looks_at_the_certificate(fleet: Strict) -> None:
     files = fleet.issuer.files("doctor")
     env = fleet.env | variables(files)
     words = ("doctor", "--join", fleet.at, "--listen", "127.0.0.1:0", "--json")
@@ -226,14 +226,14 @@ def test_a_machine_with_a_wrong_clock_learns_that_its_certificate_has_expired(
 
 
 @pytest.mark.slow
-def test_a_strict_client_reports_a_fleet_of_another_profile(fleet: Strict, tmp_path: Path) -> None:
+def test_a_client_reports_a_fleet_of_another_authority(fleet: Strict, tmp_path: Path) -> None:
     with Fleet(tmp_path) as plain:
         at = ("--at", plain.at)
         refused(fleet.run("ls", *at), "check that it belongs to this fleet")
 
 
 def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_path: Path) -> None:
-    """A member with a good certificate and the fleet key announces, gossips, and tells of transfers
+    """A member with a good certificate announces, gossips, and tells of transfers
     as another."""
     own, other = (fleet.issuer.authority.peer_of(name) for name in ("liar", "two"))
     liar = load(fleet.issuer.files("liar"), utc()).keyring.client
@@ -251,7 +251,6 @@ def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_
             f"https://{fleet.at}/api/v1/{route}",
             data=body(PeerId(peer)),
             headers={
-                "Authorization": f"Bearer {fleet.key.node_token()}",
                 "Content-Type": "application/octet-stream",
             },
         )
@@ -270,14 +269,12 @@ def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"STREW_TLS_CERT": ""}, "profile strict needs --tls-cert"),
-        ({"STREW_TLS_KEY": ""}, "profile strict needs --tls-key"),
-        ({"STREW_TLS_CA": ""}, "profile strict needs --tls-ca"),
+        ({"STREW_TLS_CERT": ""}, "a hand-made certificate also needs --tls-cert"),
+        ({"STREW_TLS_KEY": ""}, "a hand-made certificate also needs --tls-key"),
+        ({"STREW_TLS_CA": ""}, "a hand-made certificate also needs --tls-ca"),
         ({"STREW_TLS_CERT": "nowhere.pem"}, "'nowhere.pem': No such file"),
-        ({"STREW_PROFILE": "lab"}, "tls-ca is set, but only profile strict takes hand-made"),
-        ({"STREW_PROFILE": "severe"}, "not one of shared-key, strict"),
     ],
-    ids=["certificate", "key", "ca", "missing file", "lab", "profile"],
+    ids=["certificate", "key", "ca", "missing file"],
 )
 @pytest.mark.parametrize("command", ["ls", "node", "serve"])
 def test_nothing_starts_with_anything_missing(
