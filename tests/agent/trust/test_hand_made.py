@@ -1,4 +1,4 @@
-"""What a process with a hand-made certificate proves itself with, and how that changes while it runs."""
+"""A hand-made certificate, and how it changes while its process runs."""
 
 from __future__ import annotations
 
