@@ -1,4 +1,4 @@
-"""The exchange by which a machine is given the fleet key."""
+"""The exchange by which a machine is given its certificate."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from strew.security.access.tokens import id_of, verifier_of
 TOKEN = "0123456789abcdef." + "S" * 43
 VERIFIER = verifier_of(TOKEN)
 REQUEST = ChallengeRequest(id_of(TOKEN), bytes(range(32)))
-KEY_TEXT = "ab" * 32
-WELCOME = Welcome(KEY_TEXT, ("ed25519:abc",))
+MACHINE = b"a certificate request"
+WELCOME = Welcome("authority", "certificate", ("ed25519:abc",))
 
 
 def issuer() -> Challenges:
@@ -32,50 +32,57 @@ def issuer() -> Challenges:
 
 def test_the_way_of_a_join() -> None:
     challenge = issuer().make(REQUEST, 100.0, b"d" * 16)
-    proved = prove(VERIFIER, REQUEST, challenge)
-    assert issuer().holds(proved, 100.5) and proves(VERIFIER, proved)
+    proved = prove(VERIFIER, REQUEST, challenge, MACHINE)
+    assert issuer().holds(proved, 100.5) and proves(VERIFIER, proved, MACHINE)
     assert decrypt_welcome(VERIFIER, proved, encrypt_welcome(VERIFIER, proved, WELCOME)) == WELCOME
 
 
-def test_nothing_that_travels_holds_the_secret_or_the_key() -> None:
+def test_nothing_that_travels_holds_the_secret_or_the_welcome() -> None:
     challenge = issuer().make(REQUEST, 100.0, b"d" * 16)
-    proved = prove(VERIFIER, REQUEST, challenge)
+    proved = prove(VERIFIER, REQUEST, challenge, MACHINE)
     sent = msgspec.json.encode(REQUEST) + challenge + msgspec.json.encode(proved)
     sent += encrypt_welcome(VERIFIER, proved, WELCOME)
-    for secret in (b"S" * 43, VERIFIER, KEY_TEXT.encode(), bytes.fromhex(KEY_TEXT), b"ed25519"):
+    for secret in (b"S" * 43, VERIFIER, b"ed25519"):
         assert secret not in sent
 
 
 @pytest.mark.parametrize("field", ["id", "nonce", "challenge", "proof"])
 def test_a_proof_holds_for_one_exchange_alone(field: str) -> None:
-    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
+    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE)
     value = getattr(proved, field)
     changed = "f" * 16 if isinstance(value, str) else bytes([value[0] ^ 1]) + value[1:]
     other = msgspec.structs.replace(proved, **{field: changed})
-    assert not (proves(VERIFIER, other) and issuer().holds(other, 100.0))
-    assert not proves(VERIFIER, other)
+    assert not (proves(VERIFIER, other, MACHINE) and issuer().holds(other, 100.0))
+    assert not proves(VERIFIER, other, MACHINE)
+
+
+def test_a_proof_holds_for_one_machine_alone() -> None:
+    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE)
+    assert not proves(VERIFIER, proved, b"another request")
 
 
 def test_a_proof_by_another_token_is_invalid() -> None:
-    proved = prove(verifier_of(TOKEN[:-1] + "T"), REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
-    assert not proves(VERIFIER, proved)
+    proved = prove(
+        verifier_of(TOKEN[:-1] + "T"), REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE
+    )
+    assert not proves(VERIFIER, proved, MACHINE)
 
 
 @pytest.mark.parametrize(
     ("after_s", "holds"), [(0.0, True), (CHALLENGE_S - 1, True), (40.0, False)]
 )
 def test_a_challenge_holds_for_a_while(after_s: float, holds: bool) -> None:
-    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
+    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE)
     assert issuer().holds(proved, 100.0 + after_s) is holds
 
 
 def test_a_challenge_of_ones_own_making_does_not_hold() -> None:
     forged = Challenges(b"x" * 32).make(REQUEST, 100.0, b"d" * 16)
-    assert not issuer().holds(prove(VERIFIER, REQUEST, forged), 100.0)
+    assert not issuer().holds(prove(VERIFIER, REQUEST, forged, MACHINE), 100.0)
 
 
 def test_a_welcome_from_a_process_without_the_token_is_refused() -> None:
-    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
+    proved = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE)
     false = encrypt_welcome(verifier_of(TOKEN[:-1] + "T"), proved, WELCOME)
     for sealed in (false, b"", b"x" * 100, encrypt_welcome(VERIFIER, proved, WELCOME)[:-1]):
         with pytest.raises(DeniedError, match="did not issue this join token"):
@@ -83,8 +90,8 @@ def test_a_welcome_from_a_process_without_the_token_is_refused() -> None:
 
 
 def test_a_recorded_welcome_does_not_fit_another_exchange() -> None:
-    first = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16))
-    second = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"e" * 16))
+    first = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"d" * 16), MACHINE)
+    second = prove(VERIFIER, REQUEST, issuer().make(REQUEST, 100.0, b"e" * 16), MACHINE)
     with pytest.raises(DeniedError):
         decrypt_welcome(VERIFIER, second, encrypt_welcome(VERIFIER, first, WELCOME))
 
