@@ -29,8 +29,8 @@ from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import DeniedError, InputChangedError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
 from strew.protocol.current_history import history_of, state_of
-from strew.protocol.envelope import TAGS_FORMAT, decode, is_name, reference_for
-from strew.protocol.history import SavedHistory
+from strew.protocol.envelope import TAGS_FORMAT, decode, envelope_of, is_name, reference_for
+from strew.protocol.history import SavedHistory, short_id
 from strew.protocol.history_changes import (
     NameChange,
     change_by,
@@ -208,6 +208,8 @@ class HistoryHandlers:
                     f"the history of {name_of(reference)} has changed meanwhile",
                     hint="read it again",
                 )
+            if limit_of_caller() is not None:
+                self._require_own_builds(Unknown(reference, asked.text))
             if record is not None:
                 handed_in = PublishRequest(record.artifact, record=record)
                 return json_response(await self._publisher.publish(reference, handed_in, note))
@@ -223,6 +225,19 @@ class HistoryHandlers:
                 change = with_version(change, left.tag if left else "", names, new.name)
                 await self._note(request, new.name, change)
         return json_response(saved)
+
+    def _require_own_builds(self, given: Unknown) -> None:
+        """Raises UnavailableError if a history has an artifact that is not known as one of its
+        NAME. A caller with a scope could read that afterwards (strew.security.access.reading)."""
+        saved, names = decode(envelope_of(given, 1, 0.0)), self._gate.names()
+        if not isinstance(saved, SavedHistory):
+            return
+        builds = (*history_of(names, saved.name).activations, *names.of_name(saved.name))
+        known = {short_id(build.artifact) for build in builds}
+        if any(entry.artifact not in known for entry in saved.history.activations):
+            raise UnavailableError(
+                f"the history has a build that {saved.name} does not have", hint="read it again"
+            )
 
     async def note_record(self, request: web.Request, record: Publication) -> None:
         """Add to the history who has asked for a record that this process has just signed."""

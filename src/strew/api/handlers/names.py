@@ -22,7 +22,7 @@ from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import UsageError
-from strew.protocol.envelope import is_history
+from strew.protocol.envelope import NOTHING, is_history
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.records import FleetRecord
 from strew.protocol.releases import CURRENT, is_pointer
@@ -110,7 +110,7 @@ class NameHandlers:
         reference = reference_of(request)
         body = await body_of(request, CONTROL_BODY_BYTES_MAX)
         publish = decoded(body, _publish_decoder, "request to publish")
-        if publish.record is None or not is_withdrawn(publish.record):
+        if publish.artifact != NOTHING:
             check_readable(publish.artifact)  # else a name of its own would show it to the caller
         if is_history(reference):
             raise UsageError(

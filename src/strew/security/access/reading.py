@@ -21,6 +21,8 @@ from strew.content.digest import ArtifactId
 from strew.content.name_patterns import any_matches
 from strew.errors import DeniedError
 from strew.limits.bounded import BoundedMap
+from strew.protocol.envelope import decode, is_history, is_name
+from strew.protocol.history import SavedHistory
 from strew.protocol.name_index import NameIndex
 from strew.protocol.releases import CURRENT
 
@@ -100,13 +102,15 @@ class KnownArtifacts:
 class Limit(msgspec.Struct, frozen=True):
     """The names that a request or a peer may read. `patterns` has a tuple for each credential; a
     name must match one pattern of each. `holders` are the ids of these credentials. `names` returns
-    the index of all known names, `upcoming` the name that an artifact is about to get."""
+    the index of all known names, `upcoming` the name that an artifact is about to get. A caller
+    that `publishes` may also go back to the earlier builds of its names."""
 
     patterns: tuple[tuple[str, ...], ...]
     names: Callable[[], NameIndex]
     upcoming: Callable[[str], str] = lambda artifact: ""
     holders: tuple[str, ...] = ()
     known: KnownArtifacts = msgspec.field(default_factory=KnownArtifacts)
+    publishes: bool = False
 
     def has(self, reference: str) -> bool:
         """Whether this NAME:TAG is readable."""
@@ -142,8 +146,24 @@ class Limit(msgspec.Struct, frozen=True):
 
     def check_artifact(self, artifact: str) -> None:
         """Raises DeniedError unless the artifact is readable."""
-        if not self.has_artifact(artifact):
+        if self.has_artifact(artifact):
+            return
+        if not (self.publishes and self._was_version(artifact)):
             raise self._denied(artifact)
+        self.add_artifact(artifact)
+
+    def _was_version(self, artifact: str) -> bool:
+        """Whether a readable name has had an artifact. A caller cannot add another one to a history
+        (strew.api.handlers.history)."""
+        names = self.names()
+        if any(is_name(r) and self.has(r.reference) for r in names.withdrawals_of(artifact)):
+            return True
+        records = map(decode, filter(lambda r: is_history(r.reference), names.records()))
+        return any(
+            self.has(f"{saved.name}:*") and saved.history.last_of(artifact, "") is not None
+            for saved in records
+            if isinstance(saved, SavedHistory)
+        )
 
     def _denied(self, subject: str) -> DeniedError:
         return DeniedError(f"{self} does not include {subject}", hint="ask for another one")

@@ -30,7 +30,7 @@ export async function open(path, { signal, headers = {} } = {}) {
   } catch {
     // not a problem document, for example from a proxy: only the status is known
   }
-  if (answer.status === 401) signOut();
+  if (answer.status === 401) signOut(problem.detail);
   throw new Refused(answer.status, problem);
 }
 

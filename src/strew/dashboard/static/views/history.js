@@ -10,7 +10,8 @@ const LOOK_MS = 5000;
 
 export function History({ name }) {
   const { value, error } = useAsked(`histories/${name}?held=1`, LOOK_MS);
-  if (!value) return error && html`<${Panel} title="History"><p class="empty">${error.message}</p><//>`;
+  const reason = error?.status === 403 ? `The history needs a token for all tags of ${name}.` : error?.message;
+  if (!value) return error && html`<${Panel} title="History"><p class="empty">${reason}</p><//>`;
   return html`<div class="pair">
     <${Panel} title="History" note="newest first"><${Activations} name=${name} report=${value} /><//>
     <${Panel} title=${`Who changed ${name}`}><${Changes} name=${name} changes=${value.changes} /><//>
