@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
-from functools import cache, partial
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import structs
@@ -27,14 +27,15 @@ from strew.agent.process import Membership, OnTransfer
 from strew.agent.trust.admitted import Admitted
 from strew.agent.trust.enrolment import Enrolled
 from strew.agent.trust.eviction import CertificateEviction
-from strew.agent.trust.issuers import issuers_in
+from strew.agent.trust.issuers import RecordKeeper, issuers_in
 from strew.agent.trust.keeper import CertificateSource
 from strew.agent.trust.key_rotation import KeyRotation
 from strew.agent.trust.locking import Locking
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.token_keeping import TokenKeeper
-from strew.api.client.client import NodeClient
+from strew.api.handlers.issuers import IssuerHandlers
 from strew.api.handlers.joining import JoinHandlers
+from strew.api.handlers.readers import ReaderHandlers
 from strew.api.handlers.state import StateHandlers
 from strew.api.handlers.tokens import TokenHandlers
 from strew.api.server.gate import Guard, Handler
@@ -46,6 +47,8 @@ from strew.logs import Logger
 from strew.node import FollowsChanged, PublishedHere
 from strew.protocol.messages import PeerId, Retiring
 from strew.protocol.records import Issuing
+from strew.security.access.node_tokens import ReadTokens, SharedKey
+from strew.security.certificates.identity import term_of
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -53,6 +56,7 @@ from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.trust.custody import Custody
+    from strew.agent.trust.duties import Duties
     from strew.security.certificates.issuing import Issuer
 
 HAND_OVER_MAX_S = 15.0
@@ -76,21 +80,25 @@ def member_core(
     return Core(settings, store, protection, peer_id_in(folder), folder, names)
 
 
-def member_certificate(core: Core, trackers: Trackers) -> CertificateSource:
-    """Build the source of a certificate that another process or a person issues."""
+def member_certificate(
+    core: Core, custody: Custody | None, trackers: Trackers
+) -> CertificateSource:
+    """Choose the source of a member's certificate. With the authority, it issues its own."""
     protection = core.protection
     if protection.hand_made is not None:
         return protection.hand_made.renewed_by(trackers.certificate)
+    if custody is not None and custody.issuer is not None:
+        return custody
     recorded = partial(issuers_in, core.names, core.peer)
     return Enrolled(core.settings, core.peer, protection, trackers, recorded)
 
 
 class MemberProcess(OriginProcess, ABC):
-    """A lasting member of a fleet. `tokens` gets the shared key from trackers, unless the process
-    has the authority in its `custody` from the start.
+    """A lasting member of a fleet. `tokens` has the shared key and the read tokens. A tracker and a
+    first node have a `custody`.
 
-    Besides the abstract methods, a role may override `_fleet_service`, `_handlers`, `_drop` and
-    `_restore_holds`."""
+    Besides the abstract methods, a role may override `_fleet_service`, `_handlers`, `_drop`,
+    `_restore_holds`, `_name_of_tokens`, `_newest_tokens` and `_show_authority`."""
 
     def __init__(
         self,
@@ -101,20 +109,26 @@ class MemberProcess(OriginProcess, ABC):
         on_transfer: OnTransfer | None,
         *,
         lifetimes: Lifetimes,
-        tokens: KnownTokens | None,
+        tokens: KnownTokens,
         custody: Custody | None = None,
     ) -> None:
         assert guard.vault is not None and guard.audit is not None and network.gossiping is not None
         self._vault, self._audit, self._tokens = guard.vault, guard.audit, tokens
         self.lifetimes, self.custody = lifetimes, custody
+        network.gossiping.known_tokens = tokens
         super().__init__(core, storage, network, guard, on_transfer)
         driver, protection, names = self.driver, self.protection, self.names
         self._key_rotation = KeyRotation(
             driver,
             protection,
             names,
+            tokens,
             network.gossiping.port.cipher,
-            lambda: self.trackers.fleet_size,
+            self.trackers,
+            self.clients,
+            core.settings.join,
+            lambda: self.issuer.authority if self.issuer is not None else None,
+            may_issue=custody is not None,
         )
         self.gate.on_refused = self.fleet.followers.on_refused
         self._mismatches = MismatchSearch(
@@ -146,8 +160,18 @@ class MemberProcess(OriginProcess, ABC):
         protection.on_evicted = self._on_evicted
         self.trackers.on_stream = self._on_tracker_stream
         self.port.on_failed_handshake = self._on_failed_handshake
-        if tokens is not None:
-            tokens.on_shared = self._key_rotation.take
+        self._key_rotation.on_key.append(self._on_key)
+        self.gate.tokens_changed = self._list_tokens
+        tokens.on_change = lambda: self._tell_of_tokens(tokens.version)
+        self._duties: Duties | None = None
+        if custody is not None:
+            from strew.agent.trust.duties import Duties  # other nodes do without
+
+            self._duties = Duties(self, custody, self._record_keeper(), self._evict_certificate)
+            custody.on_authority.append(self._on_authority)
+            if custody.issuer is not None:
+                custody.issuer.evictions = protection.evictions
+        protection.evictions.issuers_time_s = self._issuers_time_s
 
     @property
     def issuer(self) -> Issuer | None:
@@ -157,8 +181,24 @@ class MemberProcess(OriginProcess, ABC):
     # --- what each role decides ------------------------------------------------------------------
 
     @abstractmethod
-    def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
-        """The trackers to ask for a new shared key. `recorded` are those that were not joined."""
+    def _record_keeper(self) -> RecordKeeper:
+        """What writes the fleet's records. The constructor calls this."""
+
+    @abstractmethod
+    def _tell_of_tokens(self, version: str) -> None:
+        """Let other members know this version of the shared key and the read tokens."""
+
+    def _name_of_tokens(self) -> str:
+        """The name under which the read tokens of this issuer replace earlier ones."""
+        return self.identity.node
+
+    def _newest_tokens(self) -> ReadTokens:
+        """What to answer a member that asks for the shared key. Raises StrewError."""
+        return self._tokens.newest()
+
+    async def _show_authority(self) -> None:
+        """Present a certificate of the authority that this process has just got."""
+        await self.keeper.look()
 
     # --- access ----------------------------------------------------------------------------------
 
@@ -173,21 +213,65 @@ class MemberProcess(OriginProcess, ABC):
         )
         admitted = Admitted(lambda: self.issuer, vault, self.protection, self.trusting, self.fleet)
         tokens = TokenHandlers(gate, vault, self._evict_certificate, access=admitted)
-        return {
+        holding = self.protection.holding
+        readers = ReaderHandlers(self._newest_tokens, lambda: holding and holding.authority)
+        issuers = IssuerHandlers(self._other_issuers, self._signs)
+        # with hand-made certificates, each node may have tokens of its own
+        is_plain = self.custody is None and self.hand_made is None
+        handlers = {
             **super()._handlers(),
             **StateHandlers(self._locking, gate, self.lifetimes.fresh_report).handlers(),
             **tokens.handlers(),
             **joining.handlers(),
+            **readers.handlers(),
+            **issuers.handlers(),
+            **(issuers.refusals() if is_plain else {}),
         }
+        return handlers | (self._duties.handlers(handlers) if self._duties is not None else {})
 
-    async def tell_of_issuer(self, record: Issuing) -> None:
-        """Sign and spread the record that this process issues, unless the fleet has it or the
-        signing key of this process is revoked."""
+    def _other_issuers(self) -> list[Address]:
+        """The issuers to which a node sends machines and commands. One that has not heard of any
+        yet names the addresses through which it has joined."""
+        if self.custody is not None:
+            return []
+        tracker = [each for each in self.settings.join if str(each) == self.trackers.answering]
+        known = list(dict.fromkeys((*issuers_in(self.names, ""), *tracker)))
+        return known or ([] if self.hand_made is not None else list(self.settings.join))
+
+    def _signs(self) -> bool:
+        trust, keys = self.trusting.trust, self.trusting.signatory.keys
+        return any(key in trust.own or key == trust.member for key in keys)
+
+    def _issuers_time_s(self) -> float:
+        """The latest unix time at which an issuer is known to have run."""
+        holding = self.protection.holding
+        if self.issuer is not None or holding is None or holding.certificate is None:
+            return clocks.unix_s()
+        return term_of(holding.certificate)[0].timestamp()
+
+    async def tell_of_issuer(self, record: Issuing, *, anew: bool = False) -> None:
+        """Sign and spread the record that this process issues, unless its signing key is revoked.
+        A record that the fleet has already is only signed `anew`."""
         draft = withdrawal_of(record, self.names.last_version(), clocks.unix_s())
         known = self.names.by_gossip().get(draft.reference)
-        if self.trusting.problem() is None and (known is None or known.name != draft.name):
+        if self.trusting.problem() is None and (anew or known is None or known.name != draft.name):
             self.tell(PublishedHere(self.trusting.signatory.sign_withdrawal(draft)))
             await in_thread(self.saved_names.save)
+
+    def _on_key(self, shared: SharedKey) -> None:
+        self.gate.use_salt(shared.salt)
+        self._list_tokens()
+
+    def _list_tokens(self) -> None:
+        self._key_rotation.list_tokens(self._vault, self._name_of_tokens())
+
+    def _on_authority(self, issuer: Issuer) -> None:
+        """Begin to use the authority that this process has got, or a new one."""
+        issuer.evictions, self.keeper.source = self.protection.evictions, self.custody
+        self._vault.use_authority(issuer.pins)
+        self._key_rotation.review()
+        self._list_tokens()
+        self.spawn(self._show_authority())
 
     def _on_evicted(self, peer: PeerId, until_s: float) -> None:
         """Drop an evicted machine, and replace the key that it knows."""
@@ -205,7 +289,7 @@ class MemberProcess(OriginProcess, ABC):
             self.fleet.followers.forget(machine)
 
     def _on_tracker_stream(self, tracker: Address) -> None:
-        is_new = self.trackers.streams_opened == 1 and self._key_rotation.shared is None
+        is_new = self.trackers.streams_opened == 1 and not self._tokens.was_saved
         if not is_new and self.gossiping is not None:  # a new node has its first exchange anyway
             self.gossiping.seed_returned(tracker)
 
@@ -221,41 +305,30 @@ class MemberProcess(OriginProcess, ABC):
 
     async def _load(self) -> None:
         await self._network.links.priorities.load()
-        if self._tokens is not None:
-            await self._tokens.load(self.trackers.names)
-            if self._tokens.shared is not None:
-                self._key_rotation.take(self._tokens.shared, at_once=True)
+        await self._key_rotation.load()
 
     async def _save(self) -> None:
         await in_thread(self.saved_names.save)
 
     async def _start_tasks(self) -> None:
         await self.saved_names.load(self.names)
-        if self.hand_made is None:  # with hand-made certificates, datagrams keep the fleet key
-            self._keep_shared_key()
+        self._key_rotation.start()
         keep = self.driver.keep
         keep("names", self.saved_names.keep)
         await self._restore_holds()
         keep("tokens", TokenKeeper(self.settings.data_folder, self._vault, self.gate).run)
         keep("trust", self.trusting.watch)
         await super()._start_tasks()
+        if self._duties is not None:
+            self._duties.start()
+
+    async def stop(self) -> None:
+        if self._duties is not None:
+            self._duties.stop()
+        await super().stop()
 
     async def _restore_holds(self) -> None:
         """Hold what the last run has held, before anything can be deleted."""
-
-    def _keep_shared_key(self) -> None:
-        """Make the shared key with the authority, or else ask trackers for it when it is due."""
-        client_at = cache(partial(self.clients.at, named=True))
-
-        def trackers() -> list[NodeClient]:
-            recorded = [] if self.trackers.hears_others else issuers_in(self.names, "")
-            others = [address for address in recorded if address not in self.settings.join]
-            return list(map(client_at, self._trackers_to_ask(others)))
-
-        if self.issuer is not None:
-            self._key_rotation.make_with(self.issuer)
-        elif self._tokens is not None:
-            self.driver.keep("shared key", partial(self._key_rotation.ask, self._tokens, trackers))
 
     def apply(self, new: Settings) -> None:
         """Take over those of the `new` settings that can be reloaded, while transfers go on. Raises

@@ -160,6 +160,7 @@ class OriginProcess(Process):
         self.publisher = GossipPublisher(
             self.driver,
             fleet,
+            gate,
             self.trusting,
             self.swarms.manifests,
             self.artifacts.transfers,

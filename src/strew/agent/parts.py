@@ -93,7 +93,7 @@ class Core:
         """Build the carrier of gossip and the hash table. For `prefers_ipv4` see `own_host`."""
         return Gossiping(
             self.driver,
-            self.protection.key,
+            self.protection.key if self.folder is None else None,
             self.clients,
             self.metrics,
             seeds,

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
+    AsyncExitStack,
     asynccontextmanager,
     contextmanager,
     nullcontext,
@@ -23,7 +24,7 @@ import msgspec
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
-from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.api.client.failover import FailoverClient, TrackerChoice, no_issuer
 from strew.api.client.negotiating import Negotiator, Unverified
 from strew.client.keyring import (
     authorities_in,
@@ -36,7 +37,7 @@ from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
-from strew.errors import ConfigurationError, IntegrityError, StrewError, UsageError
+from strew.errors import ConfigurationError, DeniedError, IntegrityError, StrewError, UsageError
 from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.security.trust.anchors import EVERY_NAME
@@ -98,6 +99,27 @@ async def connected(
         yield clients[0] if is_one else FailoverClient(trackers)
 
 
+@asynccontextmanager
+async def connected_to_signer(
+    settings: Settings, *, waits: Patience | None = None
+) -> AsyncIterator[NodeClient]:
+    """`connected` for a command that changes names. It goes on to an issuer, unless the process at
+    --at signs or the command does. Raises NoAnswerError if no issuer answers."""
+    async with connected(settings, waits=waits) as client:
+        issuers = () if settings.sign_with else await client.issuers(unless_it_signs=True)
+        if not issuers:
+            yield client
+            return
+    async with AsyncExitStack() as stack:
+        connecting = connected(msgspec.structs.replace(settings, at=issuers), waits=waits)
+        try:
+            issuer = await stack.enter_async_context(connecting)
+            await _greet(issuer)
+        except NoAnswerError as error:
+            raise no_issuer(client.address, error) from None
+        yield issuer
+
+
 def may_restart(address: Address) -> bool:
     """Whether a process may be restarting at an address. False for an unusual port of this machine
     at which no process is known to have listened."""
@@ -116,18 +138,30 @@ async def _greet(client: NodeClient) -> None:
         pass
 
 
-async def at_one(found: Configuration) -> Configuration:
-    """The configuration with only the first address of --at that answers, for commands that concern
-    a single process."""
+async def at_issuer(found: Configuration) -> Configuration:
+    """The configuration with only one address, for commands that manage access: the first of --at
+    that answers, or else the issuer that this node names. Raises NoAnswerError."""
     settings = found.settings
-    if len(settings.at) == 1:
-        return found
+    address = settings.at[0] if len(settings.at) == 1 else await _answering(settings, settings.at)
+    try:
+        async with connected_to(settings, address) as client:
+            issuers = await client.issuers()
+    except (ConfigurationError, DeniedError):  # the command's own request says what it needs
+        issuers = ()
+    if issuers:
+        try:
+            address = await _answering(settings, issuers)
+        except NoAnswerError as error:
+            raise no_issuer(address, error) from None
+    return replace(found, settings=msgspec.structs.replace(settings, at=(address,)))
+
+
+async def _answering(settings: Settings, addresses: tuple[Address, ...]) -> Address:
     tls = tls_for(settings) if is_hand_made(settings) else Unverified()
     async with _session() as session:
-        trackers = TrackerChoice([NodeClient(session, address, tls=tls) for address in settings.at])
+        trackers = TrackerChoice([NodeClient(session, address, tls=tls) for address in addresses])
         await trackers.choose()
-    first = (trackers.present.address,)
-    return replace(found, settings=msgspec.structs.replace(settings, at=first))
+    return trackers.present.address
 
 
 @asynccontextmanager

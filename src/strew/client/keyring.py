@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import Path
@@ -22,7 +23,8 @@ import aiohttp
 
 from strew import clocks
 from strew.api.client.client import NodeClient
-from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.api.client.connection import NoAnswerError
+from strew.api.client.failover import FailoverClient, TrackerChoice, no_issuer
 from strew.api.client.negotiating import Negotiator, Unverified, named_with
 from strew.client.machine.data_folders import (
     default_folders,
@@ -296,10 +298,10 @@ async def _user_certificate(
     keyring, key = _verifying(Keyring(pin=pin_of(token)), settings, token, trackers), new_key()
     asked = sorted(trackers or (address,), key=lambda tracker: tracker != address)
     async with _session() as session:
-        tls = Negotiator(keyring, asked)
-        clients = [NodeClient(session, tracker, token, tls=tls) for tracker in asked]
+        client_at = partial(NodeClient, session, token=token, tls=Negotiator(keyring, asked))
+        clients = list(map(client_at, asked))
         try:
-            certificate = await _issued_by_any(clients, request_of(key))
+            certificate = await _issued_through(clients, request_of(key), client_at)
         except (UnavailableError, NotFoundError):
             if 0 <= age_s < KEPT_S:
                 return saved
@@ -310,6 +312,20 @@ async def _user_certificate(
     if path is not None:
         await in_thread(write_private, path, key + certificate + authority)
     return TlsBytes(authority, certificate, key)
+
+
+async def _issued_through(
+    clients: list[NodeClient], request: bytes, client_at: Callable[[Address], NodeClient]
+) -> bytes | None:
+    """`_issued_by_any` of these processes, or of the issuers that the first one names."""
+    first = clients[0] if len(clients) == 1 else FailoverClient(TrackerChoice(clients))
+    if not (issuers := await first.issuers()):
+        answering_first = sorted(clients, key=lambda client: client.address != first.address)
+        return await _issued_by_any(answering_first, request)
+    try:
+        return await _issued_by_any(list(map(client_at, issuers)), request)
+    except NoAnswerError as error:
+        raise no_issuer(first.address, error) from None
 
 
 async def _issued_by_any(clients: list[NodeClient], request: bytes) -> bytes | None:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Literal, Unpack
 
 from strew.client.access import Access
-from strew.client.connection import Found, connected
+from strew.client.connection import Found, connected, connected_to_signer
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet.away import Demand
 from strew.client.fleet.status import reference_in, transfer_status
@@ -505,7 +505,7 @@ def remove(
     name = parse_name(ref)
 
     async def ask(out: Reporter) -> Published:
-        async with connected(settings) as client:
+        async with connected_to_signer(settings) as client:
             present = await client.resolve(name)
             pods = await ask_for_pods(client, out)
             removal = Removal(client, settings, await client.names(), out)

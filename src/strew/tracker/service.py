@@ -75,8 +75,6 @@ from strew.protocol.envelope import is_name, subject_in
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_renewal, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Revocation, Successor, Withdrawal
-from strew.security.access.node_tokens import ReadTokens, SharedKey, readers_of
-from strew.security.access.tokens import Record
 from strew.security.certificates.keyring import Keyring
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, next_beat, running
@@ -89,6 +87,7 @@ from strew.tracker.origin_copies import OriginCopies
 from strew.tracker.postgres.cut_off import CutOff
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.renewal import RENEWED_AT_ONCE, keep_signatures
 from strew.tracker.sharing.exchange import RowExchange
 from strew.tracker.sharing.isolation import CUT_OFF, Isolation
 from strew.tracker.sharing.replica import Replica
@@ -125,16 +124,6 @@ UNNAMED_KEPT_S = 86_400.0
 """A manifest without a name or a holder is deleted after a day: its push was given up."""
 
 PRUNE_EVERY_S = 3600.0
-
-RENEW_EVERY_S, RENEW_CHECKS_MIN = 3600.0, 32
-"""How often all names are checked for signatures that are due: hourly, and at least this many times
-within the setting `name-life`."""
-
-RENEW_RETRY_S = 60.0
-
-RENEWED_AT_ONCE, RENEW_PAUSE_S = 100, 1.0
-"""Names that are renewed in one transaction, and the pause before the next. Each node verifies each
-of them. At this rate that takes 3 % of a core, and 100,000 names take 20 minutes."""
 
 RECALLED_WITHIN_S = 4.0
 """A living node whose event stream was ended opens another and announces within this time."""
@@ -243,12 +232,6 @@ class Tracker:
         self.metrics = CollectorRegistry()
         self.gate = Gate(keyring, RequestMetrics(self.metrics), guard, fleet=self.fleet)
         self.gate.lacking = self._lacking
-        self.gate.tokens_changed = self.tokens_changed
-        self._readers = ReadTokens()
-        self._shared: SharedKey | None = None
-        self._readers_from: tuple[str, list[Record]] | None = None
-        """The issuer and the records from which `_readers` was made."""
-        self.tokens_changed()
         self._add_gauges()
 
     def _add_gauges(self) -> None:
@@ -281,7 +264,6 @@ class Tracker:
     def adopt(self, node: PeerId) -> None:
         """Make `node` known as the node of this process, whose announces are not limited."""
         self._registry.own = self.fleet.own = node
-        self.tokens_changed()
 
     def handlers(self, clients: Clients | None = None) -> dict[str, Handler]:
         """The tracker's HTTP handlers, by op of strew.security.access.routes. `clients` are for
@@ -313,7 +295,9 @@ class Tracker:
         works: dict[str, Work] = {
             "tracker leases": self._watch_leases,
             "tracker names": self._watch_names,
-            "tracker signatures": self._keep_signatures,
+            "tracker signatures": partial(
+                keep_signatures, self._keys.signatory, self.clock, self.renew
+            ),
             "tracker progress": self._send_progress,
         }
         if self._sync is not None:
@@ -477,7 +461,7 @@ class Tracker:
             if me and is_routable(reached) and parse_ip(reached) != parse_ip(me.host):
                 reply = msgspec.structs.replace(reply, has_other_host=True)
         own, now = self.fleet.own, self.clock()
-        version = self._readers.version
+        version = self.feed.readers
         reply = msgspec.structs.replace(reply, peers=peers, node=own, date_s=now, readers=version)
         return reply, is_new
 
@@ -523,26 +507,20 @@ class Tracker:
 
     # --- read tokens for nodes -------------------------------------------------------------------
 
-    def readers(self) -> ReadTokens:
+    def require_tokens(self) -> None:
+        """Raises DatabaseAwayError if the tokens of this tracker may be outdated."""
         if self._sync is not None and not (self._sync.is_up and self.feed.group):
             raise DatabaseAwayError("the database of the trackers does not answer")
-        return self._readers
-
-    def share(self, shared: SharedKey) -> None:
-        """Give nodes a new shared key, with their read tokens."""
-        self._shared, self._readers_from = shared, None
-        self.tokens_changed()
 
     def tokens_changed(self) -> None:
-        """Tell nodes if their list of read tokens has changed."""
-        vault, issuer = self.gate.guard.vault, self.feed.group or self.fleet.own or ""
-        if vault is None or self._readers_from == (issuer, records := vault.records()):
-            return
-        self._readers_from = issuer, records
-        self._readers = readers_of(records, issuer, vault.now(), self._shared)
-        if self._readers.version != self.feed.readers:
-            self.feed.readers = self._readers.version
-            change = ReadersChanged(self._readers.version, spread_of(self.state.node_count()))
+        """As strew.tracker.postgres.sync.SyncedTracker."""
+        self.gate.tokens_changed()
+
+    def tell_of_readers(self, version: str) -> None:
+        """Tell nodes the version of the shared key and the read tokens, if it has changed."""
+        if version != self.feed.readers:
+            self.feed.readers = version
+            change = ReadersChanged(version, spread_of(self.state.node_count()))
             self.feed.publish(READERS, _encoder.encode(change), self.clock())
 
     # --- other trackers --------------------------------------------------------------------------
@@ -768,24 +746,6 @@ class Tracker:
             return Decision(record)
         record = self._keys.signatory.countersign(record)
         return Decision(record, (PutPublication(record),))
-
-    async def _keep_signatures(self) -> None:
-        """Renew signatures in time. This goes by the date, which may jump."""
-        every_s = min(RENEW_EVERY_S, self._keys.signatory.life_s / RENEW_CHECKS_MIN)
-        looked_s, wait_s, logged = self.clock(), 0.0, ""
-        while self._keys.signatory.keys:
-            await next_beat(GOSSIP_EVERY_S)
-            if abs(self.clock() - looked_s) < wait_s:
-                continue
-            looked_s, wait_s = self.clock(), every_s
-            try:
-                await self.renew(RENEW_PAUSE_S)
-                logged = ""
-            except StrewError as error:
-                wait_s = min(every_s, RENEW_RETRY_S)
-                if str(error) != logged:
-                    logged = str(error)
-                    _log.warning("cannot renew signatures, trying again", reason=logged)
 
     async def renew(self, pause_s: float = 0.0) -> None:
         """Sign again the names of this tracker that need it, with a pause after each

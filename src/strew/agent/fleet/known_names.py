@@ -78,6 +78,13 @@ class KnownNames:
             if not admits(record):
                 self._heard.remove(record.reference)
 
+    def renewed(self, record: Publication) -> None:
+        """Spread a name that this process has signed again, with the holders that it had."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        if gossip is not None:
+            known = gossip.named(record.reference)
+            self._driver.tell(Remembered(record, known.holders if known is not None else ()))
+
     def present(self) -> list[Publication]:
         """All names that are not withdrawn, lowest version first."""
         return self.index().present()
@@ -95,13 +102,6 @@ class TrackerNames(KnownNames):
         self._state = tracker.state
         self._joined.join(tracker.state.names)
         tracker.on_renewal = self.renewed
-
-    def renewed(self, record: Publication) -> None:
-        """Spread a name that the tracker has signed again, with the holders that it had."""
-        gossip = self._driver.node.gossip if self._driver.node is not None else None
-        if gossip is not None:
-            known = gossip.named(record.reference)
-            self._driver.tell(Remembered(record, known.holders if known is not None else ()))
 
     def last_version(self) -> int:
         return max(super().last_version(), self._state.last_version())

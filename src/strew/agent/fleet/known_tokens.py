@@ -73,6 +73,8 @@ class KnownTokens:
         self._tokens: tuple[int, Tokens] | None = None
         """The number of revoked tokens, and the records that were valid then."""
         self.shared: SharedKey | None = None
+        self.was_saved = False
+        """Whether an earlier run has left a key."""
         self.is_fixed = False
         """Whether the key follows from the settings, and gives way to no other."""
         self.on_shared: Callable[[SharedKey], None] = lambda shared: None
@@ -91,7 +93,7 @@ class KnownTokens:
         if self._is_of_authority(shared) or (holding and holding.is_replaced(shared.authority)):
             lists = saved.lists.items()
             self._lists = {name: r for name, r in lists if r.signature or name in trackers}
-            self.shared = shared
+            self.shared, self.was_saved = shared, True
             self.on_shared(shared)
             self._changed()
 

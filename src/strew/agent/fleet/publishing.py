@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 
 import msgspec
@@ -10,11 +11,13 @@ from strew import clocks
 from strew.agent.artifacts.retention.retention import Retention
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.problem import refusal_of_decision, untrusted_record
 from strew.api.formats.values import ArtifactReport, PublishRequest
 from strew.api.handlers.names import OnChange
+from strew.api.server.gate import Gate
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.naming import (
@@ -23,17 +26,23 @@ from strew.discovery.announce.naming import (
     newest_version,
     next_version,
     out_of_order,
+    renewals,
+    renewed,
     withdrawal_of,
 )
 from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import DeniedError, NotFoundError, UnavailableError
+from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.records import FleetRecord
 from strew.protocol.releases import is_pointer
 from strew.tasks import in_thread
+from strew.tracker.renewal import RENEWED_AT_ONCE
 from strew.tracker.view.fleet import FleetView
+
+_log = Logger(__name__)
 
 
 class GossipPublisher:
@@ -44,6 +53,7 @@ class GossipPublisher:
         self,
         driver: Driver,
         fleet: FleetView,
+        gate: Gate,
         trusting: Trusting,
         manifests: Mapping[int, Manifest],
         transfers: Mapping[ArtifactId, Transfer],
@@ -51,7 +61,7 @@ class GossipPublisher:
         retention: Retention,
     ) -> None:
         self._driver = driver
-        self._fleet = fleet
+        self.fleet, self.gate = fleet, gate
         self._trusting = trusting
         self._manifests = manifests
         self._transfers = transfers
@@ -60,7 +70,7 @@ class GossipPublisher:
 
     async def put_manifest(self, artifact: ArtifactId, raw: bytes) -> tuple[ArtifactReport, bool]:
         """Accept a manifest that came with the upload of its artifact, and refuse any other."""
-        return self._fleet.artifact(artifact), False
+        return self.fleet.artifact(artifact), False
 
     async def publish(
         self, reference: str, request: PublishRequest, on_change: OnChange
@@ -70,14 +80,14 @@ class GossipPublisher:
         if record is not None and is_withdrawn(record):
             withdrawn = self._spread_record(record, None)
             return await self._save_withdrawal(withdrawn, on_change)
-        self._fleet.check_pointer(reference, ArtifactId(request.artifact))
+        self.fleet.check_pointer(reference, ArtifactId(request.artifact))
         manifest = self._complete_manifest(reference, ArtifactId(request.artifact))
         if request.draft:
             return self._draft(reference, manifest, clocks.unix_s())
         signatures = request.manifest_signatures
         # first: if the push fails, no machine must have heard of the name
         await in_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
-        self._fleet.check_pointer(reference, manifest.id)  # it may have been removed meanwhile
+        self.fleet.check_pointer(reference, manifest.id)  # it may have been removed meanwhile
         if record is not None:
             published = self._spread_record(record, manifest)
         else:
@@ -93,9 +103,11 @@ class GossipPublisher:
         on_change: OnChange | None = None,
         *,
         draft: bool = False,
+        not_before_s: float = 0.0,
     ) -> Publication:
-        known = self._fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
-        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s())
+        known = self.fleet.to_withdraw(what, draft=draft) if isinstance(what, str) else what
+        last = newest_version(self.fleet.index)
+        withdrawn = withdrawal_of(known, last, clocks.unix_s(), not_before_s)
         if draft:
             return withdrawn
         signed = self._spread_signed(self._trusting.signatory.sign_withdrawal(withdrawn))
@@ -108,6 +120,21 @@ class GossipPublisher:
             on_change(withdrawn)
         await in_thread(self._saved_names.save)
         return withdrawn
+
+    async def renew(self, names: KnownNames, pause_s: float) -> None:
+        """Sign again the names of this node that need it, with a pause after each
+        RENEWED_AT_ONCE."""
+        signatory = self._trusting.signatory
+        present, now_s = names.present(), clocks.unix_s()
+        due = await in_thread(renewals, present, now_s, signatory, signatory.signed_first)
+        for number, name in enumerate(due):
+            if number and not number % RENEWED_AT_ONCE:
+                await asyncio.sleep(pause_s)
+            if names.index().get(name.reference) == name:  # else it has changed meanwhile
+                names.renewed(renewed(name, now_s, signatory))
+        if due:
+            await in_thread(self._saved_names.save)
+            _log.info("signatures renewed", names=len(due))
 
     def _complete_manifest(self, reference: str, artifact: ArtifactId) -> Manifest:
         """The manifest of an artifact that is to get a name. Raises UnavailableError if its chunks
@@ -127,7 +154,7 @@ class GossipPublisher:
         raise UnavailableError(f"{artifact} is not here yet", hint="push it to this node first")
 
     def _draft(self, reference: str, manifest: Manifest, now_s: float) -> Publication:
-        version = next_version(newest_version(self._fleet.index), now_s)
+        version = next_version(newest_version(self.fleet.index), now_s)
         return draft_of(reference, ArtifactFacts.from_manifest(manifest, now_s), version, now_s)
 
     def give_name(self, reference: str, manifest: Manifest, upload_s: float = 0.0) -> Publication:
@@ -143,7 +170,7 @@ class GossipPublisher:
         """Spread a record that was signed elsewhere. `manifest` is None for a withdrawn name."""
         if not self._trusting.admits(record):
             raise untrusted_record(record.reference)
-        names = self._fleet.index
+        names = self.fleet.index
         if names.get(record.reference) == record:
             return record
         refused = (
@@ -162,7 +189,8 @@ class GossipPublisher:
         if not self._trusting.admits(publication):
             raise DeniedError(
                 f"this node does not trust its own signature of {publication.reference}",
-                hint="use --sign-with and the key of a publisher it trusts",
+                hint="ask the tracker or the first node, or use --sign-with and the key of a "
+                "publisher that this node trusts",
             )
         self._driver.tell(PublishedHere(publication))
         return publication

@@ -28,7 +28,7 @@ from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record, quota_used
-from strew.security.trust.signing import RENEWED_BELOW, Signatory
+from strew.security.trust.signing import RENEWED_BELOW, UNSIGNED, Signatory
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.telemetry.steps import ROWS, Steps
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strew.tracker.service import Tracker
 
 SIGNATURE_OVERDUE_RATIO: Final = 0.8 * RENEWED_BELOW
-"""A signature of this tracker is overdue when this share of its lifetime is left."""
+"""A signature of this issuer is overdue when this share of its lifetime is left."""
 
 SEARCH_SHARE: Final = 0.02
 """Largest share of the time for the search of all names. Lower: with very many names, a new push
@@ -112,8 +112,8 @@ def ending_signatures(
 
 class Lifetimes(Collector):
     """Reports what ends in a member. `has_tracker` says whether a tracker in another process has
-    answered it, which then reports the signatures of the fleet. `refresh` must be called before
-    `report`."""
+    answered it, which then reports the signatures of the fleet. An issuer renews those of its
+    `signatory`. `refresh` must be called before `report`."""
 
     def __init__(
         self,
@@ -122,7 +122,9 @@ class Lifetimes(Collector):
         names: KnownNames,
         vault: Vault,
         has_tracker: Callable[[], bool],
+        signatory: Signatory = UNSIGNED,
     ) -> None:
+        self._signatory = signatory
         self._settings = settings
         self._certificate = certificate
         self._names = names
@@ -197,7 +199,17 @@ class Lifetimes(Collector):
 
     def _search(self) -> Steps[list[Publication]]:
         """Find the signatures that end and that this process does not renew."""
-        return ending_signatures(self._names.present(), set(self._settings.follow), lambda _: False)
+        return self._untended(set(self._settings.follow))
+
+    def _untended(self, patterns: Collection[str]) -> Steps[list[Publication]]:
+        own = {key.id for key in self._signatory.keys}
+        overdue_s = clocks.unix_s() + SIGNATURE_OVERDUE_RATIO * self._signatory.life_s
+
+        def is_tended(record: Publication) -> bool:
+            is_own = bool(record.signatures) and record.signatures[0].key in own
+            return is_own and record.expires_s > overdue_s
+
+        return ending_signatures(self._names.present(), patterns, is_tended)
 
     def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
         """The quotas of this process and their use. Entries that have ended are not counted,
@@ -217,9 +229,9 @@ class TrackerLifetimes(Lifetimes):
         signatory: Signatory,
         tracker: Tracker,
     ) -> None:
-        assert tracker.gate.guard.vault is not None
-        super().__init__(settings, certificate, names, tracker.gate.guard.vault, lambda: False)
-        self._signatory = signatory
+        vault = tracker.gate.guard.vault
+        assert vault is not None
+        super().__init__(settings, certificate, names, vault, lambda: False, signatory)
         self._state = tracker.state
 
     def _search(self) -> Steps[list[Publication]]:
@@ -228,14 +240,7 @@ class TrackerLifetimes(Lifetimes):
             if number % ROWS == 0:
                 yield
             patterns.update(node.follows)
-        own = {key.id for key in self._signatory.keys}
-        overdue_s = clocks.unix_s() + SIGNATURE_OVERDUE_RATIO * self._signatory.life_s
-
-        def is_tended(record: Publication) -> bool:
-            is_own = bool(record.signatures) and record.signatures[0].key in own
-            return is_own and record.expires_s > overdue_s
-
-        return (yield from ending_signatures(self._names.present(), patterns, is_tended))
+        return (yield from self._untended(patterns))
 
     def _quotas(self, records: list[Record], now_s: float) -> Iterator[Quota]:
         yield from super()._quotas(records, now_s)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.agent.artifacts.retention.pod_use import OwnPods
 from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.fleet.known_tokens import KnownTokens
+from strew.agent.fleet.publishing import GossipPublisher
 from strew.agent.install.activating import Activator
 from strew.agent.install.damage import DamageCheck
 from strew.agent.install.following import Follower
@@ -27,9 +30,15 @@ from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
+from strew.protocol.records import Issuing
 from strew.protocol.releases import DeploymentChanged
+from strew.security.trust.signing import UNSIGNED
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.tracker.renewal import keep_signatures
+
+if TYPE_CHECKING:
+    from strew.agent.trust.custody import Custody
 
 
 @asynccontextmanager
@@ -40,17 +49,19 @@ async def open_node(
     guard: Guard,
     *,
     seeds: tuple[Address, ...],
+    custody: Custody | None = None,
     on_transfer: OnTransfer | None = None,
     pages: Mapping[str, Handler] = MappingProxyType({}),
 ) -> AsyncIterator[NodeProcess]:
     """Run a node that announces to the trackers of `settings.join`, and gossips with `seeds`.
-    `pages` are the handlers of the dashboard and the mirrors."""
+    The first node of a fleet without a tracker has a `custody`. `pages` are the handlers of the
+    dashboard and the mirrors."""
     core = member_core(settings, store, protection)
     storage = NodeStorage(core)
-    tokens = KnownTokens(core.driver, settings.data_folder)
-    certificate = partial(member_certificate, core)
+    tokens = KnownTokens(core.driver, protection, settings.data_folder)
+    certificate = partial(member_certificate, core, custody)
     network = Network(core, storage, core.gossiping(seeds), settings.join, certificate, tokens)
-    process = NodeProcess(core, storage, network, guard, on_transfer, tokens)
+    process = NodeProcess(core, storage, network, guard, on_transfer, tokens, custody)
     async with process.listening(process.application(pages)):
         await process.join(process.membership())
         core.driver.keep("follower", process.follower.run, is_vital=True)
@@ -108,9 +119,7 @@ def _follower(core: Core, hooks: Hooks, versions: Versions) -> Follower:
 
 
 class NodeProcess(MemberProcess):
-    """A member that answers for its fleet from gossip, and accepts the read tokens of trackers."""
-
-    _tokens: KnownTokens
+    """A member that answers for its fleet from gossip, and accepts the read tokens of issuers."""
 
     def __init__(
         self,
@@ -120,6 +129,7 @@ class NodeProcess(MemberProcess):
         guard: Guard,
         on_transfer: OnTransfer | None,
         tokens: KnownTokens,
+        custody: Custody | None,
     ) -> None:
         assert guard.vault is not None
         lifetimes = Lifetimes(
@@ -128,21 +138,44 @@ class NodeProcess(MemberProcess):
             core.names,
             guard.vault,
             lambda: network.trackers.answering is not None,
+            core.trusting.signatory if custody is not None else UNSIGNED,
         )
         super().__init__(
-            core, storage, network, guard, on_transfer, lifetimes=lifetimes, tokens=tokens
+            core,
+            storage,
+            network,
+            guard,
+            on_transfer,
+            lifetimes=lifetimes,
+            tokens=tokens,
+            custody=custody,
         )
         self.follower, self._pods = storage.follower, storage.pods
-        self._key_rotation.on_key.append(lambda shared: self.gate.use_salt(shared.salt))
+        self._told_version = ""
         self.fleet.tracker_client = self.trackers.running_client
 
     def _fleet_service(self, guard: Guard) -> FleetService:
         folder = self.settings.data_folder
         return self._service_by_gossip(guard, folder, lambda: self._tokens.tokens)
 
-    def _trackers_to_ask(self, recorded: list[Address]) -> Iterable[Address]:
-        """Leave out the joined trackers, because their event streams tell of a new key."""
-        return recorded
+    def _record_keeper(self) -> GossipPublisher:
+        return self.publisher
+
+    def _tell_of_tokens(self, version: str) -> None:
+        """Have a first node record itself anew, as it has no event stream. The others then ask it
+        (strew.agent.trust.key_rotation)."""
+        own = self.names.by_gossip().find(Issuing, self.identity.node)
+        if own is not None and version != self._told_version:
+            self.spawn(self.tell_of_issuer(own.record, anew=True))
+        self._told_version = version
+
+    async def _start_tasks(self) -> None:
+        await super()._start_tasks()
+        if self.custody is not None:
+            signatory, renew = self.trusting.signatory, partial(self.publisher.renew, self.names)
+            self.driver.keep(
+                "signatures", partial(keep_signatures, signatory, clocks.unix_s, renew)
+            )
 
     async def _restore_holds(self) -> None:
         """Hold what pods have mounted, and answer their driver from now on."""

@@ -245,7 +245,7 @@ def require_secrets(settings: Settings) -> None:
     for name, setting, consequence in secrets:
         if setting is None and not is_there(folder / name):
             raise ConfigurationError(
-                f"this tracker has lost {str(folder / name)!r}",
+                f"this issuer has lost {str(folder / name)!r}",
                 hint=f"restore it from a backup or from another tracker. To make a new one, delete "
                 f"{HOLDERS_FILE} there too; every machine must then {consequence}",
             )

@@ -21,11 +21,14 @@ from strew import clocks
 from strew.agent.data_folder import keep_peer_id, peer_id_in
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.supervision import restart
+from strew.agent.trust.issuers import ISSUERS_MAX
 from strew.agent.trust.keeper import SPREAD_PER_NODE_S
 from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting, fleet_key_of
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.client.enrolling import enrol, renew, telling, without_certificate
+from strew.api.client.failover import no_issuer
 from strew.content.reference import Address
 from strew.errors import (
     DeniedError,
@@ -117,11 +120,25 @@ class KeyRefusedError(DeniedError):
 async def _first_answer(
     addresses: Sequence[Address], ask: Callable[[NodeClient], Awaitable[Welcome]]
 ) -> Welcome:
+    """The first welcome from these addresses, or from the issuers that the nodes among them name.
+    The answer proves by itself who has sent it, so anybody may name an issuer."""
     errors: list[StrewError] = []
-    for address in addresses:
+    named_by = dict.fromkeys(addresses, addresses[0])
+    waiting = list(named_by)
+    while waiting:
+        address = waiting.pop(0)
         try:
             async with without_certificate(address) as client:
-                return await ask(client)
+                try:
+                    return await ask(client)
+                except NotFoundError:
+                    for issuer in await client.issuers():
+                        if issuer not in named_by and len(named_by) < len(addresses) + ISSUERS_MAX:
+                            named_by[issuer] = address
+                            waiting.append(issuer)
+                    raise
+        except NoAnswerError as error:
+            errors.append(error if address in addresses else no_issuer(named_by[address], error))
         except StrewError as error:
             errors.append(error)
     raise telling(errors)

@@ -20,7 +20,7 @@ import random
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Never
+from typing import Never
 
 import msgspec
 from aiohttp import web
@@ -36,7 +36,7 @@ from strew.api.client.enrolling import copy_from, without_certificate
 from strew.api.formats.problem import HttpRefusal
 from strew.api.handlers.joining import USE_TOKEN
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Handler, problem_response, source_of
+from strew.api.server.gate import Gate, Handler, problem_response, source_of
 from strew.api.server.responses import json_response
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import decoded
@@ -63,9 +63,6 @@ from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_detached_thread, in_thread, next_beat
 
-if TYPE_CHECKING:
-    from strew.tracker.service import Tracker
-
 LOOK_EVERY_S = 1.0
 
 AGREE_EVERY_S = 5.0
@@ -90,7 +87,7 @@ class Fellows:
         settings: Settings,
         node: str,
         custody: Custody,
-        tracker: Tracker,
+        gate: Gate,
         vault: Vault,
         names: KnownNames,
         trusting: Trusting,
@@ -99,7 +96,7 @@ class Fellows:
         publish: Callable[[Issuing], Awaitable[None]],
     ) -> None:
         self._settings, self._node, self._custody = settings, node, custody
-        self._tracker, self._vault, self._names, self._trusting = tracker, vault, names, trusting
+        self._gate, self._vault, self._names, self._trusting = gate, vault, names, trusting
         assert trusting.publisher is not None, "every tracker signs"
         self._signing = trusting.publisher
         self._address, self._publish = address, publish
@@ -180,7 +177,7 @@ class Fellows:
             return await _response(asked, applicant, issuer, copy)
         cursor = asked.cursor if asked.cursor.run == self._run else Cursor()
         if not cursor.run:
-            self._tracker.gate.note(request, "tracker", node=asked.node)
+            self._gate.note(request, "tracker", node=asked.node)
             self._called = _fired(self._called)
         fellow = self._fellows.setdefault(asked.node, Fellow())
         fellow.heard_s, fellow.has = clocks.monotonic_s(), cursor.revision
@@ -344,7 +341,7 @@ class Fellows:
         await in_thread(self._custody.holders.merge, holders)
 
     async def _merge_tokens(self, copy: copying.Copy) -> None:
-        gate = self._tracker.gate
+        gate = self._gate
         spent = {token.id: self._spent(token.id) for token in copy.tokens}
         for ended in await in_thread(self._vault.merge, copy.tokens, spent):
             gate.end_streams(ended)

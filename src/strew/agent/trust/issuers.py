@@ -1,11 +1,33 @@
-"""The trackers that the fleet has recorded as issuers of certificates."""
+"""The trackers and first nodes that the fleet has recorded as issuers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
 
 from strew.agent.fleet.known_names import KnownNames
 from strew.content.reference import Address
-from strew.protocol.records import Eviction, Issuing
+from strew.protocol.publication import Publication
+from strew.protocol.records import Eviction, FleetRecord, Issuing
+
+if TYPE_CHECKING:
+    from strew.api.server.gate import Gate
+    from strew.tracker.view.fleet import FleetView
 
 ISSUERS_MAX = 16
 """A process asks at most this many issuers, the newest first. The others have been replaced."""
+
+
+class RecordKeeper(Protocol):
+    """What answers for the fleet at an issuer: its tracker, or else its publisher by gossip."""
+
+    @property
+    def gate(self) -> Gate: ...
+
+    @property
+    def fleet(self) -> FleetView: ...
+
+    async def withdraw(self, what: FleetRecord, *, not_before_s: float = 0.0) -> Publication:
+        """Sign, save and spread a record. Raises StrewError."""
 
 
 def issuers_in(names: KnownNames, own: str) -> list[Address]:

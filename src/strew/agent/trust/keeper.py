@@ -25,7 +25,7 @@ from strew import clocks
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
-from strew.security.certificates.identity import is_due, is_valid
+from strew.security.certificates.identity import is_due, is_lasting, is_valid
 from strew.tasks import in_thread, next_beat_when
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Standing(NamedTuple):
     """The state of a process's identity, for reports."""
 
     ends_s: float | None = None
-    """The unix time at which its certificate ends; None if it has none of its own."""
+    """The unix time at which its certificate ends; None if no date ends it."""
     problem: str = ""
     """What keeps the process from having or saving the right certificate; empty if nothing does."""
     hint: str = ""
@@ -140,7 +140,7 @@ class IdentityKeeper:
         obstacle = self.obstacle()
         error = obstacle or self._problem()
         return Standing(
-            own.not_valid_after_utc.timestamp() if own is not None else None,
+            None if own is None or is_lasting(own) else own.not_valid_after_utc.timestamp(),
             error.message if error is not None else "",
             error.hint if error is not None else "",
             obstacle is None,
@@ -168,11 +168,11 @@ class IdentityKeeper:
 
     def _problem(self) -> StrewError | None:
         """The problem to report about the identity, if there is one. A failed request matters only
-        if it was refused, the certificate is due, or no tracker knows this machine."""
+        if it was refused, the certificate ends soon, or no tracker knows this machine."""
         if self.source is None:
             return None
         own, failure = self.source.certificate, self._of_request
-        is_needed = own is None or is_due(own, clocks.utc_now())
+        is_needed = own is None or (not is_lasting(own) and is_due(own, clocks.utc_now()))
         is_unknown = not self._is_admitted() and isinstance(failure, NotFoundError)
         if failure is not None and (is_needed or is_unknown or isinstance(failure, DeniedError)):
             return failure
@@ -250,8 +250,9 @@ class IdentityKeeper:
         keyring.use(replace(pem, ca=pem.ca + self._retired[0]) if self._retired else pem)
         self._presented = pem
         self._protection.follow_authority()
-        until = f"{self.source.certificate.not_valid_after_utc:%F %T}"
-        _log.info("enrolled" if before is None else event, until=until)
+        own = self.source.certificate
+        ends = {} if is_lasting(own) else {"until": f"{own.not_valid_after_utc:%F %T}"}
+        _log.info("enrolled" if before is None else event, **ends)
         self._on_change()
 
     def _end_overlap(self) -> None:

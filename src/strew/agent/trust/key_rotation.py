@@ -5,7 +5,7 @@ An issuer derives it from its authority and the evictions. So issuers agree with
 each eviction rotates the key. A holder of the fleet key derives the first one by itself.
 
 With hand-made certificates the key does not rotate. It follows from the fleet key, or else a
-tracker or a first node makes it. The first kind wins against the second, and of those the oldest.
+process makes it that cannot get one. The first kind wins, and of the second kind the oldest.
 
 The old and the new key overlap. With S as the time over which the nodes spread their requests:
 
@@ -134,16 +134,21 @@ class KeyRotation:
         """Take the saved key, or get the first one. Call it before the ports open."""
         known, key = self._known, self._protection.key
         await known.load(self._trackers.names)
-        if self._protection.hand_made is not None:
-            self._make_lasting(key)
+        is_hand_made, now_ms = self._protection.hand_made is not None, int(clocks.unix_s() * 1000)
+        if key is not None and is_hand_made:
+            known.is_fixed, secret = True, key.proof(b"shared key")
+            if known.shared is None or known.shared.secret != secret:
+                known.use_key(SharedKey(b"", now_ms, secret))
         elif key is not None and known.is_outdated and not self.is_issuer:
             authority, holding = Authority.of_key(key), self._protection.holding
             if holding and holding.certificate and authority.issued(holding.certificate):
                 self._derive(authority)
-        if known.shared is None and not self.is_issuer:
+        if known.shared is None and (is_hand_made or not self.is_issuer):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FIRST_WITHIN_S):
                     await self._ask((), lambda: known.shared is None)
+        if known.shared is None and is_hand_made:
+            known.use_key(SharedKey(b"", -now_ms, secrets.token_bytes(SECRET_BYTES)))
 
     def start(self) -> None:
         """Begin to make and to ask for keys. Call it once the saved evictions are known."""
@@ -183,29 +188,19 @@ class KeyRotation:
             shared = SharedKey(pin, number, secret, self._reasons(), withheld)
             self._known.use_key(replace(shared, signature=authority.sign(shared.statement)))
 
-    def _make_lasting(self, key: FleetKey | None) -> None:
-        """Make the key of a fleet with hand-made certificates, if this process has to."""
-        known, now_ms = self._known, int(clocks.unix_s() * 1000)
-        if key is not None:
-            known.is_fixed, secret = True, key.proof(b"shared key")
-            if known.shared is None or known.shared.secret != secret:
-                known.use_key(SharedKey(b"", now_ms, secret))
-        elif known.shared is None and self._may_issue:
-            known.use_key(SharedKey(b"", -now_ms, secrets.token_bytes(SECRET_BYTES)))
-
     def _reasons(self) -> tuple[Publication, ...]:
         found = [eviction.envelope for eviction in self._names.by_gossip().of_kind(Eviction)]
         return tuple(sorted(found, key=lambda record: record.published_s)[-REASONS_MAX:])
 
     def list_tokens(self, vault: Vault, issuer: str) -> None:
-        """Make the read tokens for nodes again, if they have changed. Issuers that share their
+        """Make the read tokens for nodes again, if they have changed. Trackers that share their
         tokens through a database have one name as `issuer`."""
         shared, records = self._known.shared, vault.records()
         if shared is None or not self.is_issuer or self._listed == (issuer, records, shared):
             return
         self._listed = issuer, records, shared
         self._made_ms = next_version(max(self._made_ms, self._names.last_version()), vault.now())
-        readers = replace(readers_of(records, issuer, shared, vault.now()), made_ms=self._made_ms)
+        readers = replace(readers_of(records, issuer, vault.now(), shared), made_ms=self._made_ms)
         if (authority := self._authority()) is not None:
             readers = replace(readers, signature=authority.sign(readers.statement))
         self._known.use_own(readers)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Never
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.trust.eviction import CertificateEviction
+from strew.agent.trust.issuers import RecordKeeper
 from strew.api.client.client import Clients
 from strew.api.formats.values import EvictionRequest
 from strew.content.reference import Address
@@ -31,14 +32,12 @@ from strew.protocol.publication import Admits, Publication
 from strew.protocol.records import Revocation, Signed, Spent
 from strew.security.access.tokens import Record
 from strew.security.certificates.uses import recount
-from strew.security.trust.anchors import KeyId
 from strew.security.trust.policy import Trust
 from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread
 
 if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
-    from strew.tracker.service import Tracker
 
 ASKED_MAX, ANSWERS_ENOUGH = 8, 2
 """Machines that are asked at once, and the answers after which the others are not waited for. One
@@ -61,14 +60,13 @@ _log = Logger(__name__)
 
 
 class Revocations:
-    """Keeps the `vault` of a `tracker` in step with the fleet's records. `member` is the key that
-    every holder of the fleet key has, which cannot end a token. Until `run` has asked the fleet,
-    the tracker's gate holds tokens. Nothing is written unless the tracker `can_sign`, as nobody
-    would accept it."""
+    """Keeps the `vault` of a `tracker` in step with the fleet's records. Until `run` has asked the
+    fleet, the tracker's gate holds tokens. Nothing is written unless the tracker `can_sign`, as
+    nobody would accept it."""
 
     def __init__(
         self,
-        tracker: Tracker,
+        tracker: RecordKeeper,
         vault: Vault,
         driver: Driver,
         names: KnownNames,
@@ -76,7 +74,6 @@ class Revocations:
         *,
         admits: Admits,
         trust: Trust,
-        member: KeyId,
         issuer: Callable[[], Issuer | None],
         evict: CertificateEviction,
         can_sign: Callable[[], bool],
@@ -91,7 +88,6 @@ class Revocations:
         self._clients = clients
         self._admits = admits
         self._trust = trust
-        self._member = member
         self._alike: object = None
         """The names' revision, the tokens and the trusted keys, when nothing was left to do."""
         self._counted: object = None
@@ -202,7 +198,7 @@ class Revocations:
 
     def _record_of(self, token: Record) -> Signed[Revocation] | None:
         found = self._names.index().find(Revocation, token.id)
-        is_valid = found is not None and set(self._trust.signers(found.envelope)) - {self._member}
+        is_valid = found is not None and self._trust.signers(found.envelope)
         return found if is_valid else None
 
     async def _apply_records(self) -> None:
@@ -242,7 +238,7 @@ class Revocations:
     def _end_of(self, token: Record) -> float:
         """A unix time after all machines and tokens that came with a token, by any clock."""
         issuer, made = self._issuer(), self._vault.records()
-        enrolled_s = issuer.end_of(token.id) if issuer and token.role == "join" else 0.0
+        enrolled_s = issuer.end_of(token.id) if issuer and token.role in ("join", "admin") else 0.0
         made_s = (each.made_s for each in made if each.made_by and token.role == "admin")
         return max([enrolled_s, *made_s])
 

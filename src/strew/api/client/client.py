@@ -75,6 +75,7 @@ from strew.api.formats.values import (
     EvictionRequest,
     HistoryReport,
     HistoryRequest,
+    IssuersReport,
     MachineView,
     NodeReport,
     NodeSnapshot,
@@ -94,7 +95,7 @@ from strew.api.formats.values import (
 )
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
-from strew.content.reference import Address, Name
+from strew.content.reference import Address, Name, parse_address
 from strew.discovery.announce.address import dialable_handout
 from strew.discovery.announce.protocol import (
     HANDOUT_BYTES_MAX,
@@ -104,7 +105,7 @@ from strew.discovery.announce.protocol import (
     encode,
 )
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
-from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
+from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError, UsageError
 from strew.net.sockets.paths import small_socket
 from strew.packing.compression import HAS_ZSTD
 from strew.packing.manifests import is_packed, unpacked
@@ -178,13 +179,9 @@ class NodeClient(Connection):
         return self._decode(body, TelemetryWanted)
 
     async def readers(self) -> ReadTokens:
-        """The tracker's read tokens, for its nodes."""
+        """The shared key and the read tokens of a member, for another one."""
         body = await self._exchange(
-            "POST",
-            "/api/v1/readers",
-            data=b"",
-            limit_bytes=HANDOUT_BYTES_MAX,
-            content_type="application/octet-stream",
+            "POST", "/api/v1/readers", data=b"", limit_bytes=HANDOUT_BYTES_MAX
         )
         return self._decode(body, ReadTokens)
 
@@ -727,9 +724,27 @@ class NodeClient(Connection):
         )
         return self._decode(body, FellowAnswer)
 
+    async def issuers(self, *, unless_it_signs: bool = False) -> tuple[Address, ...]:
+        """Where to go instead of this process, if it is no issuer; empty if it is one or knows of
+        none."""
+        try:
+            report = await self._get_json("/api/v1/issuers", IssuersReport)
+            return (
+                () if unless_it_signs and report.signs else tuple(map(_address, report.addresses))
+            )
+        except NotFoundError:  # the node of a ticket
+            return ()
+
     async def authorities(self) -> bytes:
         """The certificates by which the process can be verified, in PEM."""
         return await self._exchange("GET", "/api/v1/authority", content_type=PEM)
+
+
+def _address(text: str) -> Address:
+    try:
+        return parse_address(text)
+    except UsageError as error:
+        raise ProtocolError(f"the address of an issuer is invalid: {error.message}") from None
 
 
 def _file_path(artifact: ArtifactId, path: str) -> str:

@@ -105,6 +105,15 @@ class FailoverClient(NodeClient):
         return self.trackers.present._answer(*exchange)
 
 
+def no_issuer(node: Address, error: StrewError) -> NoAnswerError:
+    """The error for a node that has named issuers, none of which answers."""
+    return NoAnswerError(
+        f"{node} is no issuer, and no issuer of its fleet answers: {error.message}",
+        hint="start the tracker or the first node; until then no machine joins, and nothing is "
+        "signed or changed",
+    )
+
+
 def bound(client: NodeClient) -> NodeClient:
     """A client that stays with the present tracker, for work that has to begin again if its tracker
     dies: see MovedError."""

@@ -752,35 +752,34 @@ class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the request has replaced the authority."""
 
 
+class IssuersReport(msgspec.Struct, frozen=True):
+    """Answer of GET /api/v1/issuers. `addresses` are those of the issuers that a node knows of, as
+    HOST:PORT; empty at an issuer. A process that `signs` versions takes changes by itself."""
+
+    addresses: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
+    signs: bool = True
+
+
 class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of POST /api/v1/evictions. `peer`: all digits of a node's peer id, or the half of one
-    that a user's certificate names; in profile lab it is only written to the audit log.
-    `fleet_key`: in profile lab the fingerprint of the key to replace, so that none is replaced
-    twice.
-
-    In profile strict `peer` may be the id of a join token, which evicts the machines that came with
-    it. If it is evicted `alone`, no other token or machine ends. A `dry_run` only reports."""
+    that a user's certificate names. It may be the id of a join token, which evicts the machines
+    that came with it. If it is evicted `alone`, no other token or machine ends. A `dry_run` only
+    reports."""
 
     peer: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16}){0,2}\Z", max_length=32)] = ""
     name: Annotated[str, msgspec.Meta(max_length=64)] = ""
-    fleet_key: Annotated[str, msgspec.Meta(max_length=16)] = ""
     alone: bool = False
     dry_run: bool = False
 
 
 class EvictionReport(msgspec.Struct, frozen=True, kw_only=True):
     """What `node`, the process that got the request, did. `renews`: whether it issues certificates,
-    and none to that peer any more. `fleet_key`: in profile lab the fingerprint of the new key,
-    `key_file` its file; `tokens` is how many were revoked. In profile strict `revoked` are the ids
-    of the tokens that ended with the peer, and `turns` says that the datagram key is replaced.
-    `neighbours` have enrolled from the same address, and are not evicted."""
+    and none to that peer any more. `revoked` are the ids of the tokens that ended with the peer,
+    and `turns` says that the datagram key is replaced. `neighbours` have enrolled from the same
+    address, and are not evicted."""
 
-    profile: Literal["lab", "strict"]
     node: PeerText
     renews: bool = False
-    fleet_key: str = ""
-    key_file: str = ""
-    tokens: int = 0
     revoked: tuple[str, ...] = ()
     turns: bool = False
     neighbours: tuple[PeerText, ...] = ()

@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler, limit_of_caller
+from strew.api.server.gate import Gate, Handler
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import (
     CONTROL_BODY_BYTES_MAX,
@@ -17,7 +17,6 @@ from strew.discovery.announce.protocol import (
     decode_announce,
     encode,
 )
-from strew.security.access.node_tokens import ReadTokens
 from strew.security.certificates.identity import certified_zone, require_certified
 from strew.telemetry.protocol import (
     TELEMETRY_BYTES_MAX,
@@ -38,9 +37,6 @@ class Announces(Protocol):
         """Take a node's telemetry; the answer says when to send it again. Raises NotFoundError for
         a node that has not announced itself."""
 
-    def readers(self) -> ReadTokens:
-        """The read tokens for nodes. Raises UnavailableError if they may be outdated."""
-
 
 class AnnounceHandlers:
     """The handlers of a tracker for its nodes."""
@@ -51,7 +47,7 @@ class AnnounceHandlers:
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
-        return {"announce": self._announce, "telemetry": self._telemetry, "readers": self._readers}
+        return {"announce": self._announce, "telemetry": self._telemetry}
 
     async def _announce(self, request: web.Request) -> web.Response:
         announce = decode_announce(await body_of(request, CONTROL_BODY_BYTES_MAX))
@@ -67,12 +63,6 @@ class AnnounceHandlers:
         telemetry = decode_telemetry(await body_of(request, TELEMETRY_BYTES_MAX))
         require_certified(request.transport, telemetry.node)
         return json_response(self._announces.telemetry(telemetry, *_addresses(request)))
-
-    async def _readers(self, request: web.Request) -> web.Response:
-        """Answer a machine with the read tokens and the shared key."""
-        await body_of(request, CONTROL_BODY_BYTES_MAX)
-        readers, limit = self._announces.readers(), limit_of_caller()
-        return json_response(readers if limit is None else readers.within(limit))
 
 
 def _addresses(request: web.Request) -> tuple[str, str]:

@@ -59,6 +59,7 @@ from strew.api.formats.values import (
     FetchRequest,
     HistoryReport,
     HistoryRequest,
+    IssuersReport,
     MachineView,
     MembersReport,
     NodeSnapshot,
@@ -92,6 +93,7 @@ from strew.security.access.joining import (
     RenewRequest,
 )
 from strew.security.access.links import SessionAnswer, SessionRequest
+from strew.security.access.node_tokens import ReadTokens
 from strew.security.access.routes import HF_WRITES, OCI_WRITES, Pass, Route
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.recording import Recording
@@ -250,7 +252,9 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     **dict.fromkeys(OCI_WRITES.values(), DescribedOperation("Always refused.", ANY, status=405)),
     "announce": DescribedOperation("A node reports its state, and gets peers.", Handout, Announce),
     "telemetry": DescribedOperation("A node reports on its transfers.", TelemetryWanted, Telemetry),
-    "readers": DescribedOperation("The read tokens that nodes accept, encrypted.", BYTES),
+    "readers": DescribedOperation(
+        "The shared key, and the read tokens that nodes accept.", ReadTokens
+    ),
     "rows": DescribedOperation("A tracker gives another the rows of its machines.", BYTES, BYTES),
     "gossip": DescribedOperation("One message of a gossip exchange.", BYTES, BYTES),
     "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
@@ -312,6 +316,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "tokens": DescribedOperation("All tokens.", list[TokenReport]),
     "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
+    "issuers": DescribedOperation("Where to join and to make changes, if not here.", IssuersReport),
     "authority": DescribedOperation("The certificates that verify this process.", PEM),
     "state": DescribedOperation(
         "Whether a fleet key counts, and what expires at this process.",

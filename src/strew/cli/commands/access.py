@@ -8,7 +8,7 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configura
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views.access import KEY_COUNTS, machine_table, token_facts, token_table
-from strew.client.connection import at_one, connected_by_token
+from strew.client.connection import at_issuer, connected_by_token
 from strew.client.output.text import counted
 
 app = command_app(
@@ -29,7 +29,7 @@ async def access(
     out: Output = Output(),
 ) -> None:
     """List who can get in."""
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         report = await client.access()

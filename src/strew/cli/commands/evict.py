@@ -15,7 +15,7 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configura
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
 from strew.cli.views.access import machine_label, token_label
-from strew.client.connection import at_one, connected_by_token
+from strew.client.connection import at_issuer, connected_by_token
 from strew.client.fleet.addresses import ID_CHARS_MIN, is_called, label_of, with_addresses
 from strew.client.output.text import counted, first_few, one_line
 from strew.content.reference import Address
@@ -75,7 +75,7 @@ async def evict(
 ) -> None:
     """Evict a machine."""
     choice = _Choice(alone, force, dry_run)
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     settings, admin = found.settings, admin_token(found)
     address = settings.at[0]
     async with connected_by_token(settings, address, admin) as client:

@@ -14,7 +14,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.connection import connected
+from strew.client.connection import connected_to_signer
 from strew.client.fleet.addresses import is_called, label_of, with_addresses
 from strew.client.fleet.away import away_facts
 from strew.client.fleet.patience import for_restart
@@ -48,7 +48,7 @@ async def forget(
         raise UsageError("no machine given", hint="strew forget HOST; 'strew status' lists them")
     settings = configuration("client", file, client, signing).settings
     signatory = own_signatory(settings)
-    async with interruptible(), connected(settings, waits=for_restart(out)) as process:
+    async with interruptible(), connected_to_signer(settings, waits=for_restart(out)) as process:
         nodes = [*await process.nodes(deployments=True), *await process.away(returning=True)]
         nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
         retired = {node.id: node for host in hosts for node in _retired(host, nodes)}

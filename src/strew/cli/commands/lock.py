@@ -9,7 +9,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.terminal.output import Output
-from strew.client.connection import at_one, connected_by_token
+from strew.client.connection import at_issuer, connected_by_token
 from strew.client.output.text import one_line
 from strew.errors import ConfigurationError
 
@@ -38,7 +38,7 @@ async def lock(
     out: Output = Output(),
 ) -> None:
     """List what would be shut out, and lock."""
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         report = await client.change_state(StateRequest("locked", force, dry_run, new_authority))

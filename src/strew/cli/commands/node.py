@@ -1,8 +1,9 @@
 """`strew node`: runs the agent of this machine."""
 
 from functools import partial
+from typing import TYPE_CHECKING
 
-from strew.agent.data_folder import open_guard
+from strew.agent.data_folder import open_guard, peer_id_in
 from strew.agent.roles.node import open_node
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.hand_made import require_valid_today
@@ -40,9 +41,16 @@ from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import DiskError
 from strew.mirrors.service import Mirrors
+from strew.security.certificates.files import is_there
+from strew.security.certificates.holding import HeldCertificate
+from strew.security.key_files import publisher_key
+from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.agent.trust.custody import Custody
 
 app = command_app(
     "node",
@@ -94,16 +102,19 @@ async def _run(source: SettingsSource, out: Output) -> int:
         await retrying(partial(join_as_node, settings), fleet_start(settings, out))
         reports = TransferReports(out)
         served = Mirrors(settings)
-        with open_trusting(settings, settings.data_folder) as trusting:
-            protection = Protection.of_member(settings, trusting)
+        custody = await in_thread(_custody, settings)
+        issuer = custody.issuer if custody is not None else None
+        with open_trusting(settings, settings.data_folder, publishes=bool(issuer)) as trusting:
+            protection = Protection.of_member(settings, trusting, custody and custody.holding)
             async with (
-                open_guard(settings) as guard,
+                open_guard(settings, pins=issuer.pins if issuer is not None else (b"",)) as guard,
                 open_node(
                     settings,
                     disk,
                     protection,
                     guard,
                     seeds=settings.join,
+                    custody=custody,
                     on_transfer=reports.on_transfer,
                     pages={**dashboard.handlers(protection.keyring), **served.handlers()},
                 ) as agent,
@@ -118,7 +129,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                     out.event("listening", host=address.host, port=address.port, node=name)
                     welcome = _welcome(settings, address)
                     out.note(welcome)
-                    if not settings.join:
+                    if custody is not None and not settings.join:
                         out.lines(welcome_lines(settings, address))
                         page = dashboard_lines(settings, address, agent.gate.dashboard_token())
                         out.lines(f"  {line}" for line in page)
@@ -134,6 +145,23 @@ async def _run(source: SettingsSource, out: Output) -> int:
     out.note("stopped")
     out.result(node=name, port=address.port, transfers=reports.done)
     return EXIT_BY_SIGNAL[number]
+
+
+def _custody(settings: Settings) -> "Custody | None":
+    """The authority of a first node, which keeps it if it later joins through other nodes. None for
+    any other node. Raises ConfigurationError or DiskError."""
+    folder = settings.data_folder
+    if settings.join and not is_there(folder / AUTHORITY_FILE):
+        return None
+    from strew.agent.trust.custody import Custody, require_secrets  # other nodes do without
+    from strew.security.certificates.holders import CertificateHolders
+
+    require_secrets(settings)
+    if not is_there(folder / AUTHORITY_FILE) and HeldCertificate(folder).has_enrolled:
+        return None  # it is a member of a fleet, and only lacks --join
+    if settings.tls_cert is None and settings.sign_with is None:
+        publisher_key(folder)  # first: an issuer without it counts as damaged
+    return Custody(settings, peer_id_in(folder), CertificateHolders(folder))
 
 
 def _prepare_folder(disk: DiskStore, out: Output, settings: Settings) -> None:

@@ -15,7 +15,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.connection import connected
+from strew.client.connection import connected_to_signer
 from strew.client.fleet.patience import for_restart
 from strew.client.fleet.status import names_of_image
 from strew.client.fleet.volumes import ask_for_pods, volume_facts, warn_of_pods
@@ -63,7 +63,7 @@ async def rm(
     failures: list[StrewError] = []
     pods: list[FleetPods] | None = None
     affected: list[FleetPods] = []
-    async with interruptible(), connected(settings, waits=for_restart(out)) as process:
+    async with interruptible(), connected_to_signer(settings, waits=for_restart(out)) as process:
         for image in images:
             try:
                 wanted += [

@@ -23,7 +23,7 @@ from strew.cli.views.join_commands import (
     reachable,
     tracker_command,
 )
-from strew.client.connection import at_one, connected_by_token
+from strew.client.connection import at_issuer, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.errors import UsageError, quoted
 from strew.security.access.tokens import (
@@ -96,7 +96,7 @@ async def new(
     scope = scope and parse_scope(scope)
     check_name(name)
     check_uses(role, uses)
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         created = await client.make(
@@ -139,7 +139,7 @@ async def ls(
     out: Output = Output(),
 ) -> None:
     """List tokens, including those that expired or were revoked in the last 7 days."""
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         tokens = await client.tokens()
@@ -163,7 +163,7 @@ async def revoke(
         token_id = id_of(token_id)
     if not (token_id.isascii() and token_id.isalnum()):
         raise UsageError(f"{quoted(token_id)} is not a token id", hint="see 'strew token ls'")
-    found = await at_one(configuration("client", file, where, data))
+    found = await at_issuer(configuration("client", file, where, data))
     address, admin = found.settings.at[0], admin_token(found)
     async with connected_by_token(found.settings, address, admin) as client:
         revoked = await client.revoke(token_id, alone=alone)

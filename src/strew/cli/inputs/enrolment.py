@@ -10,6 +10,7 @@ from strew.agent.trust.enrolment import Enrolling, KeyRefusedError
 from strew.agent.trust.trusting import fleet_key_of, trusting_of
 from strew.api.client.enrolling import copy_from, telling, without_certificate
 from strew.cli.inputs.credentials import local_admin_token, no_way_in
+from strew.client.machine.data_folders import is_local
 from strew.errors import (
     ConfigurationError,
     DeniedError,
@@ -60,11 +61,21 @@ async def join_as_node(settings: Settings) -> None:
         await _follow_local_fleet(enrolling)
         restore_id(settings, holding)
     elif holding.authority is not None or has_enrolled(settings.data_folder):
-        await _without_key(enrolling, token or local_admin_token(*settings.join))
-    elif token := token or local_admin_token(*settings.join):
+        await _without_key(enrolling, token or await _admin_token_here(settings))
+    elif token := token or await _admin_token_here(settings):
         await enrolling.enrol(token)
     else:
         raise no_way_in(settings)
+
+
+async def _admin_token_here(settings: Settings) -> str | None:
+    """The admin token of an issuer on this machine that --join names, or that a node there does."""
+    token = local_admin_token(*settings.join)
+    for address in filter(is_local, () if token else settings.join):
+        with suppress(StrewError):
+            async with without_certificate(address) as client:
+                token = token or local_admin_token(*await client.issuers())
+    return token
 
 
 def _use_key(enrolling: Enrolling) -> None:

@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 
 from strew.api.client.client import NodeClient
+from strew.api.client.failover import FailoverClient
 from strew.api.formats.values import PriorityRequest
-from strew.client.connection import connected
+from strew.client.connection import connected_to_signer
 from strew.client.deadlines import Deadline
 from strew.client.fleet.patience import for_restart, no_answer
 from strew.client.fleet.waiting import ONCE, Retry, retrying
@@ -79,7 +80,7 @@ async def _push_files(request: Push, settings: Settings, out: Listener, limit: D
         async with pushing.noticing_replacement():
             pushed = await pushing.run()
             facts = _report_published(pushed, out)
-            if request.waits and len(settings.at) == 1:  # nothing can be sent again
+            if request.waits and not isinstance(tracker, FailoverClient):  # nothing is sent again
                 await stack.aclose()
             return await ending.finish(pushing, pushed, facts)
 
@@ -127,14 +128,14 @@ async def _connected(
     until a deadline also waits that long until a tracker answers `ask`. Any other push waits for
     the time of a restart."""
     if not request.waits or limit.within_s is None:
-        async with connected(settings, waits=for_restart(out)) as tracker:
+        async with connected_to_signer(settings, waits=for_restart(out)) as tracker:
             yield tracker, ONCE
         return
     async with AsyncExitStack() as stack:
 
         async def connect() -> NodeClient:
             await stack.aclose()  # the session of the last attempt
-            tracker = await stack.enter_async_context(connected(settings))
+            tracker = await stack.enter_async_context(connected_to_signer(settings))
             await ask(tracker)
             return tracker
 

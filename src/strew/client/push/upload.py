@@ -142,7 +142,8 @@ async def publishing_process(
         from strew.agent.roles.guest import open_guest
 
     settings = msgspec.structs.replace(settings, listen=listen_towards(client.address))
-    keyring = keyring_for(settings, *dict.fromkeys((*settings.at, client.address)))
+    at = settings.at if client.address in settings.at else (client.address,)  # a node has named it
+    keyring = keyring_for(settings, *at)
     if not await keyring.certify(client.address):
         raise needs_publish_token(UPLOADING)
     async with open_guest(settings, store, keyring) as agent:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport
-from strew.client.connection import connected
+from strew.client.connection import connected_to_signer
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.away import Demand, away_from, away_text, finish, give_result
@@ -84,7 +84,7 @@ async def run_activate(
     code. Raises PartialError if the rollout cannot begin, or stops, and ConfigurationError if it
     was aborted before."""
     began_s = asyncio.get_running_loop().time()
-    async with connected(settings, waits=for_restart(out)) as process:
+    async with connected_to_signer(settings, waits=for_restart(out)) as process:
         published = await _published(process, request.name)
         return await _Waves(request, published, process, settings, out, limit).run(began_s)
 

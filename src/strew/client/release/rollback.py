@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport
-from strew.client.connection import connected
+from strew.client.connection import connected_to_signer
 from strew.client.deadlines import Deadline
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
@@ -117,7 +117,7 @@ async def run_rollback(
 ) -> int:
     """Leave the version with this `tag`, or the active one, and give `out` the result. Returns the
     exit code. Raises as `roll_back`."""
-    async with connected(settings, waits=for_restart(out)) as process:
+    async with connected_to_signer(settings, waits=for_restart(out)) as process:
         request = Rollback(name, further=further)
         if tag:
             request = await _request_to_leave(process, Name(name, tag), out)

@@ -37,22 +37,46 @@ REASONS_MAX = 8
 """Records that come with a shared key. A node that has missed more gets them by gossip."""
 
 
+ID_BYTES = 8
+"""A shared key names an evicted machine by this much of its id."""
+
+_Signature = Annotated[bytes, msgspec.Meta(max_length=256)]
+
+
 class SharedKey(msgspec.Struct, frozen=True):
-    """The key that all members share (strew.agent.trust.key_rotation). `authority` is the
-    pin of its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons`
-    are the newest records of evictions."""
+    """The key that all members share (strew.agent.trust.key_rotation). `authority` is the pin of
+    its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons` are the
+    newest records of evictions. No member gives it to the machines in `withheld`.
+
+    Without an `authority` it does not rotate, and `number` only ranks it among others."""
 
     authority: Annotated[bytes, msgspec.Meta(max_length=PIN_BYTES)]
     number: int
     secret: Annotated[bytes, msgspec.Meta(min_length=SECRET_BYTES, max_length=SECRET_BYTES)]
     reasons: Annotated[tuple[Publication, ...], msgspec.Meta(max_length=REASONS_MAX)] = ()
+    withheld: bytes = b""
+    signature: _Signature = b""
 
     def __repr__(self) -> str:
         return f"SharedKey(number={self.number})"
 
+    @property
+    def statement(self) -> bytes:
+        """What the authority signs."""
+        signed = "shared key", self.authority, self.number, self.secret, self.withheld
+        return msgspec.json.encode(signed)
+
     def follows(self, other: SharedKey | None) -> bool:
-        """Whether this key replaces another. A tracker that was restored may have an older one."""
-        return other is None or other.authority != self.authority or other.number < self.number
+        """Whether this key replaces another of its authority. An issuer that was restored from a
+        backup may have an older one."""
+        if other is None:
+            return True
+        rank = self.number, len(self.withheld), self.secret
+        return rank > (other.number, len(other.withheld), other.secret)
+
+    def withholds(self, machine: str) -> bool:
+        """Whether the machine with this id was evicted when the key was made."""
+        return bytes.fromhex(machine)[:ID_BYTES] in _ids_in(self.withheld)
 
     @property
     def salt(self) -> str:
@@ -63,12 +87,21 @@ class SharedKey(msgspec.Struct, frozen=True):
 class ReadTokens(msgspec.Struct, frozen=True, omit_defaults=True):
     """The valid read tokens of one issuer. Trackers that share a database have the same `issuer`.
     `version` changes with the tokens, and with the `shared` key that they are derived with, and is
-    empty if there is no such key yet."""
+    empty if there is no such key yet. `made_ms` is higher for a later list."""
 
     issuer: str = ""
     version: str = ""
     tokens: Annotated[tuple[Record, ...], msgspec.Meta(max_length=TOKENS_MAX)] = ()
     shared: SharedKey | None = None
+    made_ms: int = 0
+    signature: _Signature = b""
+
+    @property
+    def statement(self) -> bytes:
+        """What the authority signs."""
+        salt = self.shared.salt if self.shared is not None else ""
+        signed = "read tokens", self.issuer, self.version, self.made_ms, salt, self.tokens
+        return msgspec.json.encode(signed)
 
     def within(self, limit: Limit) -> ReadTokens:
         """This list without the patterns of other names, for a node whose certificate is
@@ -84,6 +117,16 @@ class ReadTokens(msgspec.Struct, frozen=True, omit_defaults=True):
             if (scope := ",".join(filter(overlaps, record.scope.split(","))))
         )
         return msgspec.structs.replace(self, tokens=tokens)
+
+
+def withheld_from(machines: Iterable[str], before: SharedKey | None) -> bytes:
+    """`SharedKey.withheld` for the machines with these ids, and for those of the key `before`."""
+    ids = {bytes.fromhex(machine)[:ID_BYTES] for machine in machines}
+    return b"".join(sorted(ids | _ids_in(before.withheld if before is not None else b"")))
+
+
+def _ids_in(packed: bytes) -> set[bytes]:
+    return {packed[at : at + ID_BYTES] for at in range(0, len(packed), ID_BYTES)}
 
 
 def derive(verifier: bytes, salt: str) -> bytes:
@@ -106,12 +149,8 @@ def check_at_node(readers: Tokens, token: str, salt: str, now: float) -> Grant |
     return readers.check_verifier(token_id, derive(verifier_of(token), salt), now)
 
 
-def readers_of(
-    records: Iterable[Record], issuer: str, now: float, shared: SharedKey | None
-) -> ReadTokens:
+def readers_of(records: Iterable[Record], issuer: str, now: float, shared: SharedKey) -> ReadTokens:
     """What members get of an issuer's records."""
-    if shared is None:
-        return ReadTokens(issuer)
     salt = shared.salt
     tokens = tuple(
         Record(

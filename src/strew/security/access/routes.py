@@ -19,7 +19,7 @@ class Pass(Enum):
     """Authentication of routes that do not require a role."""
 
     OPEN = "open"
-    """None. The response discloses nothing about the fleet."""
+    """None. The response discloses only what a machine needs before it has joined."""
     FILES = "files"
     """A credential that downloads, or the token of an address in the query (see
     strew.security.access.links). Such addresses are given to other programs."""
@@ -82,6 +82,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/healthz", "healthz", Pass.OPEN, uncounted=True),
     Route("GET", "/readyz", "readyz", Pass.OPEN, uncounted=True),
     Route("GET", f"{_V1}/authority", "authority", Pass.OPEN),
+    Route("GET", f"{_V1}/issuers", "issuers", Pass.OPEN),
     Route("GET", "/metrics", "metrics", READ),
     Route("GET", f"{_V1}/openapi.json", "openapi", READ),
     # information

@@ -46,6 +46,7 @@ from strew.security.certificates.files import (
 )
 from strew.security.certificates.identity import (
     EPHEMERAL_URI,
+    LASTING,
     NODE_URI,
     PUBLISH_URI,
     SIGNER_URI,
@@ -295,8 +296,8 @@ class Authority:
         for_s: float = ISSUED_FOR_S,
     ) -> bytes:
         """Issue a certificate, in PEM, that says `certified` of a key. Of `hosts`, those are left
-        out that a certificate cannot name. Without `now`, it is valid at any date. Raises
-        UsageError if it has too many patterns."""
+        out that a certificate cannot name. That of a machine, or one without `now`, is valid at any
+        date. Raises UsageError if it has too many patterns."""
         uris = [(NODE_URI if certified.is_node else USER_URI) + certified.digits]
         uris += map(read_uri, certified.reads)
         if certified.zone is not None:
@@ -317,7 +318,9 @@ class Authority:
                 names.append(_host(host))
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, certified.digits)])
         alternatives = x509.SubjectAlternativeName(names[:HOSTS_MAX])
-        return pem_of(self._sign(subject, public, alternatives, now, for_s))
+        return pem_of(
+            self._sign(subject, public, alternatives, now, for_s, lasts=certified.is_node)
+        )
 
     def in_memory(self, certified: Certified, hosts: Iterable[str] = ()) -> TlsBytes:
         """A new key with a certificate that is valid at any date, for a process that saves
@@ -409,8 +412,10 @@ class Authority:
         for_s: float,
         *,
         after: datetime.datetime | None = None,
+        lasts: bool = False,
     ) -> x509.Certificate:
-        """Build and sign a certificate. With `after`, it begins later than that time."""
+        """Build and sign a certificate. With `after`, it begins later than that time. One that
+        `lasts` has the dates of strew.security.certificates.identity.LASTING."""
         if not 0 < for_s <= ISSUED_FOR_MAX_S:
             raise UsageError(f"a certificate lasts at most {ISSUED_FOR_MAX_S / 86_400:.0f} days")
         (since, until), ca_until = ALWAYS, self.certificate.not_valid_after_utc
@@ -421,6 +426,9 @@ class Authority:
                 raise ConfigurationError("the authority's own certificate is no longer valid")
         if after is not None and since <= after:
             since = after + datetime.timedelta(seconds=1)
+        until = min(until, ca_until)
+        if lasts and now is not None:
+            since, until = ALWAYS[0], now + LASTING
         issuer = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
         usage = x509.ExtendedKeyUsage(
             [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -432,7 +440,7 @@ class Authority:
             .public_key(public)
             .serial_number(x509.random_serial_number())
             .not_valid_before(since)
-            .not_valid_after(min(until, ca_until))
+            .not_valid_after(until)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs_certificates=False), critical=True)
             .add_extension(usage, critical=False)

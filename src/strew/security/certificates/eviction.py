@@ -12,6 +12,7 @@ the next read or write.
 import math
 import ssl
 import weakref
+from collections.abc import Callable
 from functools import cached_property
 from typing import NoReturn
 
@@ -19,12 +20,21 @@ from cryptography import x509
 
 from strew.errors import DeniedError
 from strew.security.certificates.authority import is_issued_by
-from strew.security.certificates.identity import NODE_DIGITS, Certified, Enrolment
+from strew.security.certificates.holders import EPHEMERAL_FOR_S
+from strew.security.certificates.identity import (
+    EPHEMERAL_URI,
+    NODE_DIGITS,
+    Certified,
+    Enrolment,
+    term_of,
+)
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 CLOCKS_DIFFER_S = 10.0
 """A machine that enrolled up to this long after its credential had ended is accepted: another
 tracker may have let it in before it heard of that end."""
+
+_EPHEMERAL = EPHEMERAL_URI.encode()
 
 
 class Evictions:
@@ -37,6 +47,9 @@ class Evictions:
         """When each token has ended; for the empty id, when the fleet was locked."""
         self.newest_ms = 0
         """The unix time of the newest eviction."""
+        self.issuers_time_s: Callable[[], float] = lambda: 0.0
+        """The latest unix time at which an issuer is known to have run. Ephemeral machines lapse by
+        this time, so they go on while all issuers are off."""
         self._connections: weakref.WeakSet[EvictableConnection] = weakref.WeakSet()
 
     def add(self, peer: str, until_s: float, for_good: bool = False) -> bool:
@@ -109,6 +122,8 @@ class Evictions:
             return peer in self._for_good or since_s <= self._until_s.get(peer, -math.inf)
         if self.has(enrolment.holder):
             return True
+        if certified.is_ephemeral and since_s + EPHEMERAL_FOR_S < self.issuers_time_s():
+            return True
         return (
             self.is_after_end(enrolment) if certified.is_node else self.has_ended(enrolment.token)
         )
@@ -121,8 +136,9 @@ class Evictions:
         self._connections.add(connection)
 
     def _rejects_peer(self, connection: "EvictableConnection") -> bool:
-        if not (self._until_s or self._ended_s):
-            return False
+        is_plain = not (self._until_s or self._ended_s)
+        if is_plain and _EPHEMERAL not in (connection.getpeercert(binary_form=True) or b""):
+            return False  # most handshakes need no parsing
         return connection.issued is not None and self._rejects(*connection.issued)
 
 
@@ -130,7 +146,7 @@ def _issued(certificate: x509.Certificate) -> tuple[Certified, float] | None:
     """The identity in a certificate, and since when it is valid. One without an identity is
     rejected elsewhere."""
     try:
-        return certified_by(certificate), certificate.not_valid_before_utc.timestamp()
+        return certified_by(certificate), term_of(certificate)[0].timestamp()
     except DeniedError:
         return None
 

@@ -23,7 +23,7 @@ from strew.security.certificates.authority import (
     succeeds,
 )
 from strew.security.certificates.files import is_there, private_bytes
-from strew.security.certificates.identity import Certified, is_due, is_valid
+from strew.security.certificates.identity import Certified, is_due, is_lasting, is_valid
 from strew.security.certificates.own import files_in
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 from strew.security.certificates.pem import TlsBytes
@@ -95,7 +95,9 @@ class HeldCertificate:
     def is_due(self) -> bool:
         """Whether to ask for a certificate now."""
         own = self.certificate
-        return self.pem is None or own is None or is_due(own, clocks.utc_now())
+        if self.pem is None or own is None:
+            return True
+        return not is_lasting(own) or is_due(own, clocks.utc_now())
 
     def key(self) -> bytes:
         """The private key in PEM. One that is missing or damaged is made and saved. Raises

@@ -64,6 +64,15 @@ EVICTED_BACK_S = 1.0
 """Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
 Certificates begin before they are issued, so none is missed."""
 
+LASTING = datetime.timedelta(days=365_000)
+"""The certificate of an enrolled machine or an issuer is valid from 1970 until this long after its
+issue. So it works with any clock and for as long as all issuers are off, also for curl. Only an
+eviction or a new authority ends it."""
+
+TERM, TERM_BEGINS_EARLY = datetime.timedelta(days=7), datetime.timedelta(minutes=5)
+"""A machine still renews such a certificate within this time. That tells the issuer that it is
+there, and the machine the issuer's date. The second is for clocks that differ."""
+
 RENEW_AT_RATIO = 2 / 3
 """Share of its lifetime after which a certificate is renewed. Lower: more renewals; higher: less
 time to fix what prevents it (for a week's certificate it is two days and eight hours)."""
@@ -146,10 +155,24 @@ def is_valid(certificate: x509.Certificate, now: datetime.datetime) -> bool:
     return certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
 
 
+def is_lasting(certificate: x509.Certificate) -> bool:
+    """Whether a certificate is that of a machine which no date ends; see LASTING."""
+    return certificate.not_valid_before_utc.timestamp() == 0
+
+
+def term_of(certificate: x509.Certificate) -> tuple[datetime.datetime, datetime.datetime]:
+    """The time within which a certificate is to be renewed. That of a machine is its first week."""
+    since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if not is_lasting(certificate):
+        return since, until
+    issued = until - LASTING
+    return issued - TERM_BEGINS_EARLY, issued + TERM
+
+
 def is_due(certificate: x509.Certificate, now: datetime.datetime) -> bool:
     """Whether to renew a certificate. One that is not valid yet may have been made by a clock that
     was ahead."""
-    since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    since, until = term_of(certificate)
     return not since <= now < since + RENEW_AT_RATIO * (until - since)
 
 

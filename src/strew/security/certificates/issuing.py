@@ -46,6 +46,8 @@ from strew.security.certificates.identity import (
     Enrolment,
     digits_of,
     is_due,
+    is_lasting,
+    term_of,
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by
 from strew.security.certificates.uses import TokenUse, recount
@@ -199,13 +201,14 @@ class Issuer:
             Holder(node, key, zone, enrolment.at_ms, enrolment.token),
             is_ephemeral=certified.is_ephemeral,
             use=certified.use,
-            renewed_s=int(certificate.not_valid_before_utc.timestamp()),
+            renewed_s=int(term_of(certificate)[0].timestamp()),
         )
         if self._has_issued_anew(holder, known):
             self.holders.claim(holder, replaces=True)
         elif known is not None and known.key == key:  # it may have enrolled again since
             holder = known
-        if (holder.zone, holder.at_ms) == (zone, enrolment.at_ms) and not is_due(certificate, now):
+        is_young = is_lasting(certificate) and not is_due(certificate, now)
+        if (holder.zone, holder.at_ms) == (zone, enrolment.at_ms) and is_young:
             self._claim(holder, applicant, source)
             return node, current
         return node, self._next(holder, applicant, source)
