@@ -13,6 +13,7 @@ from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import trust_nobody
 from strew.api.server.gate import Guard
 from strew.content.reference import Address
+from strew.fleet_key import FleetKey
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import certified_by
 from strew.settings.settings import Settings
@@ -25,10 +26,11 @@ async def open_guest(
     store: DiskStore,
     keyring: Keyring,
     trackers: tuple[Address, ...] = (),
+    shared: FleetKey | None = None,
 ) -> AsyncIterator[Process]:
     """Run a process that follows and trusts no name, and saves nothing. It finds peers at the
-    `trackers` and in their hash table, but is no member of gossip. The keyring must have its
-    certificate."""
+    `trackers`, and in their hash table if that is open or it has the `shared` key. It is no member
+    of gossip. The keyring must have its certificate."""
     settings, hand_made, peer = structs.replace(settings, follow=()), None, None
     if keyring.is_hand_made:
         hand_made = HandMade.from_settings(settings)
@@ -36,12 +38,13 @@ async def open_guest(
     else:
         assert keyring.files is not None
         peer = certified_by(x509.load_pem_x509_certificate(keyring.files.chain)).command_id()
-    core = Core(settings, store, Protection(keyring, trust_nobody(), hand_made=hand_made), peer)
+    protection = Protection(keyring, trust_nobody(), hand_made=hand_made, key=shared)
+    core = Core(settings, store, protection, peer)
     storage = Storage(core)
     network = Network(
         core,
         storage,
-        core.gossiping(trackers) if trackers and settings.dht_open else None,
+        core.gossiping(trackers) if trackers and (settings.dht_open or shared) else None,
         trackers,
         lambda issuers: hand_made and hand_made.renewed_by(issuers.certificate),
     )

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import os
+import random
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Never
@@ -12,18 +15,23 @@ from typing import TYPE_CHECKING, Any, Never
 from msgspec import structs
 
 from strew.api.client.client import NodeClient
-from strew.api.formats.values import Fallback
+from strew.api.formats.values import Fallback, NodeSnapshot
 from strew.client.access import Access
 from strew.client.chunks.reader import FETCHING_S, NO_PEER_S, Supply
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.get.http_method import SuppliedMethod
 from strew.client.get.method import POLL_S, DownloadMethod, Show, want
+from strew.client.keyring import counting_key
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.discovery.announce.protocol import Peer
 from strew.errors import IntegrityError, StrewError, UnavailableError
+from strew.fleet_key import FleetKey
 from strew.protocol.messages import ChunksFound, swarm_key_of
+from strew.security.certificates.identity import NODE_DIGITS, Certified
+from strew.security.certificates.keyring import Keyring
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
@@ -34,8 +42,12 @@ if TYPE_CHECKING:
     from strew.store.disk import DiskStore
 
 ALONE_S = 3.0
-"""Time without a peer until the processes at --at are dialled over TCP. A node there is otherwise
-found only over UDP, which may be blocked. Lower: more downloads begin at the origin."""
+"""Time without a peer until the processes at --at are dialled. Lower: more downloads begin at the
+origin."""
+
+HOLDERS_EVERY_S, HOLDERS_MAX = 5.0, 40
+"""Without a tracker: how often a download that does not advance asks a node who has the artifact,
+and how many of those it takes."""
 
 OWN_NODE_S = 10.0
 """Time without a chunk from this machine's node until others are asked. It is longer than
@@ -95,45 +107,66 @@ class SwarmMethod(DownloadMethod["Process"], frozen=True, kw_only=True):
         """Start the node of the download, which is no member of gossip."""
         access = self.access
         trackers = () if access.sources else access.settings.at
+        state = await self._state_there() if trackers else None
         settings = structs.replace(
             access.settings,
             listen=listen_towards(*(access.sources or trackers)),
-            dht_open=bool(trackers) and await self._speaks_openly(),
+            dht_open=state.dht_open if state else bool(trackers) and access.settings.dht_open,
         )
         with without_collection():
             from strew.agent.roles.guest import open_guest
 
         keyring = access.tls.keyring
         await keyring.certify(settings.at[0])
-        async with open_guest(settings, store, keyring, trackers) as agent:
+        uses_table = state is not None and not (state.has_tracker or state.dht_open)
+        key = await self._shared_key() if uses_table else None
+        async with open_guest(settings, store, keyring, trackers, key) as agent:
             warn_of_node_certificate(agent, out)
             yield agent
 
-    async def _speaks_openly(self) -> bool:
-        """Whether the hash table is open to others (--dht-open), according to the tracker."""
+    async def _state_there(self) -> NodeSnapshot | None:
+        """The state of the process at --at; None if it does not tell."""
 
-        async def asked(tracker: NodeClient) -> bool:
-            return (await tracker.node()).dht_open
+        async def unknown(_outage: StrewError) -> None:
+            return None
 
-        async def as_set(_outage: StrewError) -> bool:
-            return self.access.settings.dht_open
+        with suppress(StrewError):
+            return await self.access.ask(NodeClient.node, unknown)
+        return None
 
-        try:
-            return await self.access.ask(asked, as_set)
-        except StrewError as error:
-            return await as_set(error)
+    async def _shared_key(self) -> FleetKey | None:
+        """The key of the hash table, by which downloads find each other without a tracker. Only a
+        machine gets it, or the holder of the fleet key, which can be any machine."""
+        access = self.access
+        if access.settings.token or access.tls.keyring.is_hand_made:
+            return None
+        if key := counting_key(access.settings):
+            from strew.security.certificates.authority import Authority  # slow to load
+
+            machine = Authority.of_key(key).in_memory(Certified(os.urandom(NODE_DIGITS // 2).hex()))
+            access = Access(access.settings, keyring=Keyring(machine))
+        with suppress(StrewError):
+            shared = (await access.ask(NodeClient.readers)).shared
+            return FleetKey(shared.secret) if shared is not None else None
+        return None
 
     async def wish(self, agent: Process, target: Place, show: Show) -> Wish:
         return _want_from(self.access, agent, self.manifest, target)
 
     async def attend(self, agent: Process, transfer: Transfer) -> Never:
-        """Watch the swarm, and dial the trackers if no peer is found."""
+        """Watch the swarm, find its peers if no tracker does, and dial the processes at --at if
+        none is found."""
         from strew.node import SourceNamed
 
         had_chunks, since_s, moved_s = -1, agent.now(), agent.now()
         undialled = [] if self.access.sources else list(self.access.settings.at)
+        asked_s = -math.inf
         while True:
             await asyncio.sleep(POLL_S)
+            is_due = math.isinf(asked_s) or agent.now() - max(asked_s, moved_s) > HOLDERS_EVERY_S
+            if is_due and agent.trackers.plain_nodes and transfer.stage == "fetching":
+                asked_s = agent.now()
+                agent.spawn(_name_holders(agent, self.found.artifact, transfer.artifact))
             traffic = agent.swarms.traffic(transfer.artifact)
             have_chunks = traffic.get("have_chunks", 0)
             has_hope = traffic.get("neighbours") and self.idle_s is None
@@ -227,6 +260,19 @@ class WebSeedMethod(SuppliedMethod["Process"], frozen=True, kw_only=True):
     async def fallbacks(self, agent: Process) -> list[Fallback]:
         both = (*await self.swarm.fallbacks(agent), *await super().fallbacks(agent))
         return list(dict.fromkeys(both))
+
+
+async def _name_holders(agent: Process, published: ArtifactId, wanted: ArtifactId) -> None:
+    """Tell the node of some members that have an artifact, by the gossip of a node at --at. That of
+    an excerpt is not asked for, because no member has it."""
+    for name in sorted(agent.trackers.plain_nodes) if published == wanted else ():
+        with suppress(StrewError):
+            nodes = (await agent.trackers.client(name).swarm(wanted)).nodes
+            holders = [node for node in nodes if node.have_chunks or node.state == "seeding"]
+            chosen = random.sample(holders, min(len(holders), HOLDERS_MAX))
+            peers = (Peer(n.id, n.host, n.port, n.zone, n.state == "seeding") for n in chosen)
+            agent.swarms.name_peers(wanted, tuple(peers))
+            return
 
 
 def _want_from(access: Access, agent: Process, manifest: Manifest, target: Place) -> Wish:
