@@ -19,9 +19,9 @@ class Crowd:
 
     def __init__(self, folder: Path, *, seconds: float = 5.0, paused: int = 0) -> None:
         self._stack = contextlib.ExitStack()
-        fleet = self._stack.enter_context(Fleet(folder))
+        fleet = self._stack.enter_context(Fleet(folder, with_key=True))
         self.folder, self.key, self.address = folder, fleet.key, parse_address(fleet.at)
-        self.env = fleet.env | {"STREW_FLEET_KEY": self.key.text}
+        self.env = fleet.env
         self.process = subprocess.Popen(
             [
                 *(sys.executable, "-m", "bench.tracker.crowd", "--at", str(self.address)),

@@ -62,15 +62,12 @@ def same_content(one: Path, other: Path) -> bool:
 def test_serve_says_first_how_to_join(fleet: Fleet) -> None:
     listening = fleet.serve.events[0]
     assert listening["type"] == "listening"
-    key = (fleet.home / ".local/share/strew/serve/fleet.key").read_text().strip()
     publisher = fleet.ask("key", "show", str(fleet.home / ".local/share/strew/serve/publisher.key"))
     assert listening["publisher"] == publisher["key"]
     assert listening["join"] == (
-        f"STREW_FLEET_KEY={key} strew node --join {fleet.at} --trust {publisher['key']} "
-        "--follow '*' --into DIR"
+        f"strew node --join {fleet.at} --trust {publisher['key']} --follow '*' --into DIR"
     )
-    mode = (fleet.home / ".local/share/strew/serve/fleet.key").stat().st_mode
-    assert mode & 0o777 == 0o600
+    assert not (fleet.data / "fleet.key").exists()
 
 
 def test_a_push_reaches_its_followers(fleet: Fleet, published: dict[str, Any]) -> None:
@@ -330,6 +327,21 @@ def test_the_address_that_show_prints_is_enough_for_curl(
         assert answer.status == 206 and answer.read() == content[1000:2000]
     with pytest.raises(urllib.error.HTTPError) as denied:
         urllib.request.urlopen(address[:-1] + "g", timeout=90)
+    assert denied.value.code == 401
+    denied.value.close()
+
+
+@pytest.mark.guard("security hole")
+def test_the_address_that_show_prints_ends_with_its_token(
+    fleet: Fleet, published: dict[str, Any]
+) -> None:
+    token = fleet.token("read", "--scope", "app:*")
+    (address,) = fleet.ask("show", "app:1", "--url", "--token", token)["urls"]
+    assert token.partition(".")[2][:20] not in address
+    urllib.request.urlopen(address, timeout=90).close()
+    fleet.ask("token", "revoke", token)
+    with pytest.raises(urllib.error.HTTPError) as denied:
+        urllib.request.urlopen(address, timeout=90)
     assert denied.value.code == 401
     denied.value.close()
 

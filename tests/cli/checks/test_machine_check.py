@@ -90,7 +90,7 @@ def test_a_port_that_a_strew_listens_on_is_ok(tracker: tuple[HTTPServer, str]) -
     (finding,) = findings("port", settings_with(listen=tracker[1]))
     assert finding.level == "ok" and "strew listens" in finding.detail
     (finding,) = check_node(settings_with(listen=tracker[1], at=tracker[1]))
-    assert finding.level == "warning" and "needs the fleet key" in finding.detail
+    assert finding.level == "warning" and "needs a token" in finding.detail
 
 
 def test_a_port_that_only_udp_lacks_is_seen() -> None:
@@ -179,7 +179,7 @@ def test_the_command_prints_findings_and_ends_with_1_if_one_failed(
     assert objects[-1]["able"] is False and objects[-1]["failed"] == 1
 
 
-def test_a_certificate_is_looked_at_in_profile_strict_alone(tmp_path: Path) -> None:
+def test_a_hand_made_certificate_is_looked_at(tmp_path: Path) -> None:
     assert findings("certificate", settings_with()) == []
     issuer = Issuer(tmp_path / "ca")
 
@@ -188,7 +188,6 @@ def test_a_certificate_is_looked_at_in_profile_strict_alone(tmp_path: Path) -> N
         [finding] = findings(
             "certificate",
             settings_with(
-                profile="strict",
                 tls_ca=str(files.ca),
                 tls_cert=str(files.certificate),
                 tls_key=str(files.key),
@@ -202,5 +201,5 @@ def test_a_certificate_is_looked_at_in_profile_strict_alone(tmp_path: Path) -> N
     assert late.level == "warning" and "not renewed in time" in late.detail
     ended = found(3600, -3700)
     assert ended.level == "failed" and "expired" in ended.detail and ended.remedy
-    [missing] = findings("certificate", settings_with(profile="strict"))
+    [missing] = findings("certificate", settings_with(tls_cert="box.pem"))
     assert missing.level == "failed" and "--tls-ca" in missing.detail

@@ -29,8 +29,7 @@ AHEAD_S = 7200
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
-        fleet.env["STREW_FLEET_KEY"] = fleet.key.text
+    with Fleet(tmp_path_factory.mktemp("fleet"), with_key=True) as fleet:
         yield fleet
 
 
@@ -103,7 +102,7 @@ def test_another_version_is_a_warning(
 def test_another_fleets_key_is_said_to_be_that(fleet: Fleet) -> None:
     words = ("--listen", "127.0.0.1:0", "--join", fleet.at, "--data", "doctor.data")
     findings = doctor(fleet, *words, "--fleet-key", "ab" * 32)
-    assert findings["fleet key"]["level"] == "failed"
+    assert findings["credential"]["level"] == "failed"
     assert "reached" not in findings
 
 

@@ -53,13 +53,13 @@ def test_a_machine_is_checked_before_its_first_start(
         main(["doctor", "--json"])
         lines = capsys.readouterr().out.splitlines()
         found = {finding["check"]: finding for finding in json.loads(lines[-1])["findings"]}
-        assert found["fleet key"]["level"] == "ok"
+        assert found["credential"]["level"] == "ok"
         return {check: finding["detail"] for check, finding in found.items()}
 
     unit.settings.write_text(text)
     found = details()
     assert found["store"].startswith(f"{unit.data}:")
     assert found["target"].startswith(f"{unit.into}:")
-    assert "join token" in found["fleet key"]
+    assert "join token" in found["credential"]
     unit.settings.write_text(f'{text}into = "{tmp_path}/elsewhere"\n')
     assert details()["target"].startswith(f"{tmp_path}/elsewhere:")

@@ -130,7 +130,7 @@ def test_all_kinds_of_sources(hosts: Hosts, tmp_path_factory: pytest.TempPathFac
     assert hosts.cp("-", "a:", "--file-name", "piped", wrapped=piped).code == 0
     with Source({"/read": WEIGHTS}) as source:
         assert hosts.cp(source.url("/read"), "a:").code == 0
-    with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("fleet"), with_key=True) as fleet:
         at = ("--at", fleet.at, "--fleet-key", fleet.key.text)
         pushed = run("push", "m/w.bin", "--json", *at, env=hosts.env, cwd=hosts.folder)
         assert hosts.cp(pushed.final["artifact"], "a:", *at).code == 0

@@ -9,13 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.machine.key_lookup import KEY_FILE, keep_key, read_key
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import id_of, is_token
 from strew.security.audit import AUDIT_FILE
+from strew.security.certificates.own import files_in, has_enrolled
 from strew.security.vault import ADMIN_FILE
 from tests.support.machines import Fleet
-from tests.support.processes import Done, Running, call, environment, run, until
+from tests.support.processes import Done, Running, call, until
 
 SERVE_DATA = "home/.local/share/strew/serve"
 
@@ -39,7 +38,7 @@ def made(fleet: Fleet, *words: str) -> str:
 
 
 def joining(fleet: Fleet, token: str, data: str = "n1.data", **more: str) -> Running:
-    """A node that knows no fleet key, neither from its home nor from its environment."""
+    """A node that cannot read the tracker's folder."""
     home = fleet.folder / f"{data}.home"
     home.mkdir(exist_ok=True)
     env = {**fleet.env, "HOME": str(home), "STREW_JOIN_TOKEN": token, **more}
@@ -54,9 +53,7 @@ def test_a_machine_joins_by_a_token_fetches_and_needs_no_token_again(fleet: Flee
     node = joining(fleet, token)
     try:
         node.event("listening")
-        kept = fleet.folder / "n1.data" / KEY_FILE
-        assert kept.stat().st_mode & 0o777 == 0o600
-        assert kept.read_text().strip() == fleet.key.text
+        assert files_in(fleet.folder / "n1.data").key.stat().st_mode & 0o777 == 0o600
         (fleet.folder / "app.bin").write_bytes(b"first" * 1000)
         pushed = ask(fleet, "push", "app.bin", "app:1")
         node.event("transfer", artifact=pushed.final["artifact"])
@@ -73,22 +70,29 @@ def test_a_machine_joins_by_a_token_fetches_and_needs_no_token_again(fleet: Flee
         assert "is used" in error["message"] and "strew token new" in error["hint"]
     finally:
         second.kill()
-    assert not (fleet.folder / "n2.data" / KEY_FILE).exists()
+    assert not has_enrolled(fleet.folder / "n2.data")
 
 
-@pytest.mark.slow
-def test_after_a_change_of_the_fleets_key_a_new_token_lets_a_machine_in(fleet: Fleet) -> None:
-    """Not the key that it kept, which was another fleet's or this one's before."""
-    data, old = fleet.folder / "n3.data", FleetKey(bytes(32))
-    keep_key(data / KEY_FILE, old)
-    for token in (made(fleet, "--role", "join"), "0" * 16 + "." + "A" * 43):
-        node = joining(fleet, token, data="n3.data", STREW_FLEET_KEY=old.text)
-        try:
-            node.event("listening")
-            assert node.stop() == 0
-        finally:
-            node.kill()
-        assert read_key(data / KEY_FILE) == fleet.key, "a key that holds is kept, whatever is given"
+@pytest.mark.parametrize(
+    ("words", "can"),
+    [
+        ("read", "see all names and machines, but no files"),
+        ("read --scope app:*,lib:*", "see and download app:*, lib:*"),
+        ("publish --scope app:*", "publish, remove and download app:*"),
+        ("publish", "publish, remove and download all names, and use the tracker's logins"),
+        ("join --uses 3", "let in 3 machines, which can download all names"),
+        ("join --tracker", "let in 1 tracker, with all secrets of the fleet"),
+        ("admin", "evict machines, and make and revoke tokens of any role"),
+    ],
+)
+def test_access_says_what_a_token_can_do(fleet: Fleet, words: str, can: str) -> None:
+    token = id_of(made(fleet, "--role", *words.split()))
+    assert {row["id"]: row["can"] for row in fleet.ask("access")["tokens"]}[token] == can
+    [line] = [
+        line for line in fleet.call_plain("access").out.splitlines() if line.startswith(token)
+    ]
+    assert line.endswith(f"  can {can}")
+    assert fleet.ask("token", "revoke", token)["can"] == "do nothing"
 
 
 def test_with_an_admin_token_goes_what_it_made_and_lists_say_what_that_is(fleet: Fleet) -> None:
@@ -112,14 +116,14 @@ def test_a_publisher_with_a_token_names_what_its_scope_allows(fleet: Fleet) -> N
     assert (refused.code, refused.final["code"]) == (6, "denied")
     assert "can publish app:*, not other:1" in refused.final["message"]
     listed = ask(fleet, "token", "ls").final["tokens"]
-    [row] = [row for row in listed if row["role"] == "publish"]
+    [row] = [row for row in listed if row["id"] == id_of(token)]
     assert token not in str(listed) and (row["state"], row["scope"]) == ("live", "app:*")
     assert ask(fleet, "token", "revoke", row["id"]).final["state"] == "revoked"
     gone = ask(fleet, "push", "app.bin", "app:2", "--token", token)
     assert gone.code == 6 and "was revoked" in gone.final["message"]
     log = (fleet.folder / SERVE_DATA / AUDIT_FILE).read_text()
     assert '"event":"publish"' in log and row["id"] in log
-    assert token.partition(".")[2] not in log and fleet.key.text not in log
+    assert token.partition(".")[2] not in log
 
 
 def test_revoking_the_token_in_use_says_how_to_get_another(fleet: Fleet) -> None:
@@ -183,7 +187,6 @@ def test_a_host_that_was_allowed_is_served(tmp_path: Path) -> None:
         assert '"status":421' in (fleet.folder / SERVE_DATA / AUDIT_FILE).read_text()
 
 
-def test_the_fleets_read_token_is_printed(tmp_path: Path) -> None:
-    key = FleetKey(b"k" * 32)
-    done = run("token", "read", env=environment(tmp_path, STREW_FLEET_KEY=key.text), cwd=tmp_path)
-    assert (done.code, done.out) == (0, key.viewer_token() + "\n")
+def test_token_read_names_what_replaces_it(fleet: Fleet) -> None:
+    done = ask(fleet, "token", "read", "--at", fleet.at, "--profile", "lab")
+    assert done.code == 2 and "strew token new --role read" in done.final["hint"]

@@ -40,7 +40,7 @@ def levels(done: Done) -> dict[str, str]:
 
 def test_doctor_checks_the_running_node(fleet: Fleet) -> None:
     found = levels(typed(fleet, "doctor"))
-    checks = ("fleet key", "tracker", "reached", "trust", "sharing", "target")
+    checks = ("credential", "tracker", "reached", "trust", "sharing", "target")
     assert [found[check] for check in checks] == ["ok"] * len(checks)
 
 
@@ -69,14 +69,14 @@ def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Fleet) -> Non
 
 @pytest.mark.guard("Secrets stay private")
 @pytest.mark.real
-def test_the_key_is_told_only_for_the_secret_and_is_not_stored(fleet: Fleet, node: Machine) -> None:
+def test_a_node_neither_tells_nor_stores_its_key(fleet: Fleet, node: Machine) -> None:
     told = running_node(node.data)
-    assert told is not None and told.settings.fleet_key == fleet.key.text
+    assert told is not None and told.settings.follow and told.settings.fleet_key is None
     name, secret = (node.data / SOCKET_FILE).read_bytes().split()
     assert (node.data / SOCKET_FILE).stat().st_mode & 0o077 == 0
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(b"\0" + name)
         connection.sendall(b"x" * len(secret))
         assert connection.recv(1) == b""
-    files = [path for path in node.data.iterdir() if path.is_file()]
+    files = [path for path in node.data.rglob("*") if path.is_file()]
     assert not any(fleet.key.text.encode() in path.read_bytes() for path in files)

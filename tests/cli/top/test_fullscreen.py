@@ -10,12 +10,14 @@ from textual.pilot import Pilot
 from textual.widgets import Static
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.cli.top.fullscreen import SORTINGS, ChunkMap, Top, TransferScreen, TransfersScreen
 from strew.cli.top.listing import Listing
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.errors import NotFoundError, StrewError
 from tests.cli.crowds import NODES, REFERENCE, Crowd
+from tests.support.keyrings import keyring_of
 
 WITHIN_S = 90.0
 
@@ -33,7 +35,7 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Crowd]:
 async def opened(crowd: Crowd, artifact: ArtifactId | None = None) -> AsyncIterator[Page]:
     """The page in 110 columns and 45 lines; with an artifact, its transfer above the list."""
     async with aiohttp.ClientSession() as session:
-        client = NodeClient(session, crowd.address, crowd.key)
+        client = NodeClient(session, crowd.address, tls=Negotiator(keyring_of(of=crowd.key)))
         async with Top(client, artifact, REFERENCE).run_test(size=(110, 45)) as pilot:
             yield pilot
 
