@@ -47,10 +47,6 @@ class Computer(Host):
         return self.printed(*words, f"--data={self.data}", code=code)
 
     @property
-    def key(self) -> str:
-        return (self.data / "fleet.key").read_text().strip()
-
-    @property
     def certified(self) -> Certified:
         holding = HeldCertificate(self.data)
         assert holding.certified is not None and holding.is_valid(), "\n".join(self.lines)
@@ -88,13 +84,12 @@ def hears(key: FleetKey, node: Computer, port: int = 7301) -> bool:
             return False
 
 
-def lock(tracker: Computer, *nodes: Computer) -> None:
-    """Start and lock a fleet, whose nodes join by token."""
+def start_fleet(tracker: Computer, *nodes: Computer) -> None:
+    """Start a fleet whose nodes join by token."""
     tracker.serve()
     token = tracker.token("join", "--uses=9")
     for node in nodes:
         node.node(STREW_JOIN_TOKEN=token)
-    tracker.admin("lock")
     time.sleep(2)
 
 

@@ -3,21 +3,10 @@ strew's entry point, in the virtual world."""
 
 import shutil
 import time
-import urllib.error
-import urllib.request
 
-import msgspec
 import pytest
 
-from strew import clocks
-from strew.agent.fleet.saved_names import NAMES_FILE
-from strew.discovery.announce.naming import withdrawal_of
-from strew.discovery.gossip.protocol import Named
-from strew.fleet_key import FleetKey
-from strew.protocol.records import Revocation, Spent
 from strew.security.access.tokens import id_of
-from strew.security.trust.keys import member_key
-from strew.security.trust.signing import Signatory
 from tests.end_to_end.access.enrolling import TRACKER, Computer, states
 from tests.end_to_end.access.enrolling import computers as computers
 
@@ -64,9 +53,9 @@ def test_tokens_stay_revoked_and_used_from_the_first_request(computers: list[Com
     one.machine.delay_s = 0.3  # so that the request is there before the node's answer
     restore(tracker, after_s=100)  # the node tries only every 30 s by then
     time.sleep(0.3)
-    push, key = ("push", "app.txt", "app:1", f"--at={TRACKER}"), {"STREW_FLEET_KEY": one.key}
-    assert "was revoked" in laptop.printed(*push, code=6, STREW_TOKEN=lost, **key)
-    laptop.printed(*push, code=0, STREW_TOKEN=kept, **key)
+    push = ("push", "app.txt", "app:1", f"--at={TRACKER}")
+    assert "was revoked" in laptop.printed(*push, code=6, STREW_TOKEN=lost)
+    laptop.printed(*push, code=0, STREW_TOKEN=kept)
     assert states(tracker) == {
         "lost": ("revoked", 0),
         "kept": ("live", 0),
@@ -106,7 +95,7 @@ def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
     computers: list[Computer], command: str
 ) -> None:
     tracker, one, gone, *_ = computers
-    tracker.serve("--profile=strict")
+    tracker.serve()
     token = tracker.token("join", "--name=image", "--uses=5")
     for node in (one, gone):
         node.node(STREW_JOIN_TOKEN=token)
@@ -122,45 +111,6 @@ def test_a_backup_may_be_restored_as_soon_as_access_is_taken(
     restore(tracker)
     time.sleep(1)
     assert states(tracker)["image"][0] == "revoked"
-
-
-@pytest.mark.slow
-@pytest.mark.guard("Revocations survive a restored backup")
-def test_a_backup_from_before_the_lock_lets_no_fleet_key_publish(computers: list[Computer]) -> None:
-    tracker, one, *_ = computers
-    tracker.serve()
-    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
-    publisher = FleetKey.parse(tracker.key).publish_token()
-    back_up(tracker)
-    time.sleep(5)
-    tracker.admin("lock")
-    time.sleep(5)
-    one.machine.delay_s = 0.2  # so that the request is there before the node's answer
-    restore(tracker, after_s=100)
-    time.sleep(0.3)
-    headers = {"Authorization": f"Bearer {publisher}"}
-    url = f"http://{TRACKER}/api/v1/names/app/1"
-    with pytest.raises(urllib.error.HTTPError) as refused:
-        urllib.request.urlopen(urllib.request.Request(url, None, headers, method="DELETE"), None, 9)
-    with refused.value:
-        assert "is locked" in refused.value.read().decode()
-
-
-@pytest.mark.slow
-@pytest.mark.guard("Only the tracker locks")
-def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
-    tracker, one, *_ = computers
-    tracker.serve()
-    revocation = Revocation(id_of(tracker.token("publish", "--name=ci")), Spent(True))
-    one.node(STREW_FLEET_KEY=tracker.key)
-    one.stop()
-    record = withdrawal_of(revocation, 0, clocks.unix_s())
-    signed = Signatory([member_key(FleetKey.parse(tracker.key))], 0.0).sign_withdrawal(record)
-    (one.data / NAMES_FILE).write_bytes(msgspec.json.encode([Named(signed, ())]))
-    one.node(STREW_FLEET_KEY=tracker.key)
-    time.sleep(10)
-    assert signed.reference in (tracker.data / NAMES_FILE).read_text()
-    assert states(tracker) == {"ci": ("live", 0)}
 
 
 def test_a_name_that_does_not_fit_the_history_is_refused(computers: list[Computer]) -> None:

@@ -708,11 +708,11 @@ class TrustedKey(msgspec.Struct, frozen=True):
 
 
 class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Who can get in. Until the `state` is locked, every holder of the fleet key can too. Only a
+    """Who can get in. While a fleet key `key_counts`, every holder of that can too. Only a
     process that `has_authority` knows the enrolled `machines`. `hand_made` says that the fleet has
     hand-made certificates, of which there is no list."""
 
-    state: Literal["encrypted", "locked"]
+    key_counts: bool
     has_authority: bool
     hand_made: bool
     tokens: list[TokenReport]
@@ -721,8 +721,8 @@ class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`, and so does a
-    `new_authority` for a locked fleet."""
+    """Body of PUT /api/v1/state. It ends the fleet key, and with `new_authority` any authority. If
+    that would shut a machine out, it needs `force`."""
 
     state: Literal["locked"]
     force: bool = False
@@ -731,22 +731,20 @@ class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
 
 
 class ShutOut(msgspec.Struct, frozen=True):
-    """Something that does not work in a locked fleet. `reason` continues its `name`."""
+    """A machine that could not follow a new authority. `reason` continues its `name`."""
 
-    kind: Literal["machine", "client", "version", "token"]
+    kind: Literal["machine"]
     name: str
     host: str
     reason: str
 
 
 class StateReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of the fleet at this process. `shut_out` answers a request to lock. `in_clear` are
-    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`.
+    """Whether a fleet key counts, as far as this process knows. `shut_out` answers a StateRequest.
     `lifetimes` says what ends there; the answer to a change has none."""
 
-    state: Literal["encrypted", "locked"]
+    key_counts: bool
     shut_out: tuple[ShutOut, ...] = ()
-    in_clear: tuple[str, ...] = ()
     lifetimes: LifetimesReport | None = None
     is_replaced: bool = False
     """Whether the request has replaced the authority."""
