@@ -143,6 +143,7 @@ class MemberProcess(OriginProcess, ABC):
             self.saved_names,
             self.fleet,
             self.clients,
+            self._vault,
             custody,
             self.keeper.look,
         )

@@ -4,9 +4,9 @@ What becomes of that key depends on the settings of a process, which the steps d
 only leave a mark, UNLOCKED, and `strew serve` and `strew node` do the rest at their start:
 
     the issuer    If its settings have the key, it adopts the key's authority, and the key goes on.
-                  Otherwise it countersigns what only that key had signed, and the key becomes a
-                  join token for KEY_TOKEN_LIFE_S.
-    any other     It enrols with that token if it has no certificate. It *inherits* the records that
+                  Otherwise it countersigns what only that key had signed. In both cases the key
+                  becomes a join token for KEY_TOKEN_LIFE_S.
+    any other     It enrols with that token if it has no certificate. It keeps the records that
                   it had accepted, so it deletes nothing before the countersigned ones arrive.
 
 A fleet that was locked has no mark, and nothing changes for it. Each part may be killed, and then
@@ -15,18 +15,31 @@ runs again.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import contextlib
-from collections.abc import Callable, Iterable
+import itertools
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import replace
 
 from strew import clocks
 from strew.discovery.gossip.protocol import Named
-from strew.errors import ConfigurationError
+from strew.errors import (
+    ConfigurationError,
+    DatabaseAwayError,
+    DeniedError,
+    NotFoundError,
+    ProtocolError,
+    UnavailableError,
+)
 from strew.fleet_key import FleetKey
+from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.migrations.databases import changing, is_ours
 from strew.migrations.files import UNLOCKED
@@ -37,7 +50,7 @@ from strew.security.certificates.authority import AUTHORITY_NAME, Authority
 from strew.security.certificates.files import write_private
 from strew.security.certificates.own import has_enrolled
 from strew.security.key_files import publisher_key, read_signing_key
-from strew.security.trust.keys import member_key
+from strew.security.trust.keys import SigningKey, member_key
 from strew.security.trust.policy import Trust
 from strew.security.trust.signing import Signatory
 from strew.security.trust_file import TrustFile
@@ -58,6 +71,26 @@ KEY_TOKEN_NAME = "former-fleet-key"
 
 _AUTHORITY, _KEY, _NAMES = "authority.key", "fleet.key", "names.json"
 
+_PAUSES = Backoff(0.5, 15.0)
+
+_KEY_GOES_ON = (
+    "the fleet is locked now, except for whoever has its key, as all earlier machines had",
+    "end the key with 'strew lock', or replace it with one that only publishers have",
+)
+_KEY_ENDS = (
+    "the fleet is locked now: its key no longer publishes, and lets machines in for 30 days",
+    "give each publisher a token: 'strew token new --role publish'. When 'strew access' lists all "
+    f"machines, run 'strew token revoke {FLEET_KEY_TOKEN}'",
+)
+_NO_KEY = (
+    "the fleet is locked now",
+    "give each publisher, and each machine that 'strew access' lacks, a token: 'strew token new'",
+)
+_WAITING = (
+    "waiting for the tracker or the first node, which gives this machine its certificate",
+    "upgrade and start it. If the fleet has none any more, start one of its nodes without --join",
+)
+
 _log = Logger(__name__)
 
 
@@ -67,7 +100,7 @@ def token_of(key: FleetKey) -> str:
     return f"{FLEET_KEY_TOKEN}.{secret}"
 
 
-def key_of(settings: Settings) -> FleetKey | None:
+def _key_of(settings: Settings) -> FleetKey | None:
     """The key that a process of 0.3.0 had with these settings. Raises DiskError."""
     if settings.fleet_key is not None:
         return FleetKey.parse(settings.fleet_key)
@@ -87,30 +120,38 @@ def _saved_key(folder: Path) -> FleetKey | None:
 
 
 def is_issuer(settings: Settings) -> bool:
-    """Whether a process without a database has the authority of its fleet, or will make it."""
-    has_one = settings.tls_issuer is not None or (settings.data_folder / _AUTHORITY).exists()
-    return has_one or not settings.join
-
-
-def lock(settings: Settings, database: Database | None, *, may_publish: bool) -> None:
-    """Lock the fleet at its issuer, before that opens its authority, tokens and names. Trackers on
-    a `database` have copied their keys from it. The key of the settings goes on only if it
-    `may_publish`. Raises StrewError."""
+    """Whether a process has the authority of its fleet, or will make it."""
     folder = settings.data_folder
-    is_marked = (folder / UNLOCKED).exists()
-    decides = is_marked if database is None else _is_marked(database)
+    has_one = settings.tls_issuer or settings.state or (folder / _AUTHORITY).exists()
+    return bool(has_one) or not (settings.join or has_enrolled(folder))
+
+
+def lock(settings: Settings, ignored: Mapping[str, str], database: Database | None = None) -> None:
+    """Lock the fleet at its issuer, before that opens its authority, tokens and names. Trackers on
+    a `database` have copied their keys from it. `ignored` are the settings that 0.3.0 also had.
+    Raises StrewError."""
+    folder = settings.data_folder
+    decides = is_marked = (folder / UNLOCKED).exists()
+    if database is not None:
+        with contextlib.nullcontext() if is_marked else contextlib.suppress(DatabaseAwayError):
+            decides = _is_marked(database)
     if (is_marked or decides) and settings.tls_cert is None:
-        key = key_of(settings)
-        if key is None and database is not None:
-            key = _shared_key(database)
-        if database is None and not (folder / _AUTHORITY).exists() and not settings.tls_issuer:
-            _unpin_tokens(folder)
-        if settings.fleet_key is None or settings.tls_issuer is not None or not may_publish:
+        key = _key_of(settings) or (_shared_key(database) if database is not None else None)
+        if settings.tls_issuer is None and not (folder / _AUTHORITY).exists():
+            _unpin_tokens(folder, key)
+        could_publish = ignored.get("publish-token", "").lower() not in ("yes", "true", "on", "1")
+        goes_on = settings.fleet_key is not None and settings.tls_issuer is None and could_publish
+        if not goes_on:
             _countersign(settings, key, database if decides else None)
-            if decides:
-                _end_key(settings, key, database)
-        elif decides:
-            _adopt(FleetKey.parse(settings.fleet_key), folder, database)
+        if decides:
+            if goes_on and key is not None:
+                _adopt(key, folder, database)
+            elif settings.tls_issuer is None:
+                Authority.in_file(folder / _AUTHORITY, AUTHORITY_NAME)  # not that of the key
+            if key is not None:
+                _make_token(key, folder, database)
+            message, hint = _KEY_GOES_ON if goes_on else _KEY_ENDS if key else _NO_KEY
+            _log.warning(message, hint=hint)
     if decides and database is not None:
         with database.transaction() as cursor:
             cursor.execute("DELETE FROM strew.files WHERE name IN (%s, %s)", (UNLOCKED, _KEY))
@@ -130,14 +171,19 @@ def _shared_key(database: Database) -> FleetKey | None:
     return FleetKey.parse(bytes(row[0]).decode()) if row is not None else None
 
 
-def _unpin_tokens(folder: Path) -> None:
-    """Record that the tokens pin no authority. A process without one made them pin a certificate
-    that every member could show."""
-    path = folder / "tokens.json"
+def _unpin_tokens(folder: Path, key: FleetKey | None) -> None:
+    """Record that the tokens pin no authority. A process without one made them pin a TLS key that
+    followed from the fleet key, and that every member could show."""
+    path, pinned = folder / "tokens.json", b""
+    if key is not None:
+        pinned = SigningKey(key.proof(b"tls server")).public.raw
     with as_disk_errors("convert", path), contextlib.suppress(FileNotFoundError):
         saved = parse_saved(path.read_bytes(), str(path))
-        tokens = tuple(msgspec.structs.replace(token, pinned=False) for token in saved.tokens)
-        write_whole(path, msgspec.json.encode(msgspec.structs.replace(saved, tokens=tokens)))
+        tokens = tuple(
+            replace(token, pinned=False, pinned_key=pinned) if token.pinned else token
+            for token in saved.tokens
+        )
+        write_whole(path, msgspec.json.encode(replace(saved, tokens=tokens)))
 
 
 def _adopt(key: FleetKey, folder: Path, database: Database | None) -> None:
@@ -152,20 +198,11 @@ def _adopt(key: FleetKey, folder: Path, database: Database | None) -> None:
 
         own = agree_on_authority(database, folder, own)
     write_private(path, own.file_content)
-    _log.warning(
-        "the fleet is locked now, except for whoever has the fleet key of this process's settings",
-        hint="take the key from all machines that do not publish, or end it with 'strew lock'",
-    )
 
 
-def _end_key(settings: Settings, key: FleetKey | None, database: Database | None) -> None:
-    """Leave an authority that does not follow from the key, and make a join token of the key."""
-    folder, now_s = settings.data_folder, clocks.unix_s()
-    if settings.tls_issuer is None:
-        Authority.in_file(folder / _AUTHORITY, AUTHORITY_NAME)
-    if key is None:
-        _log.warning("the fleet is locked now: a machine without a certificate needs a join token")
-        return
+def _make_token(key: FleetKey, folder: Path, database: Database | None) -> None:
+    """Make a join token of the key, for the machines that have no certificate."""
+    now_s = clocks.unix_s()
     token = Record(
         id=FLEET_KEY_TOKEN,
         role="join",
@@ -181,12 +218,6 @@ def _end_key(settings: Settings, key: FleetKey | None, database: Database | None
         from strew.tracker.postgres.shared_files import SharedVault
 
         SharedVault(folder, database).merge([token], {})
-    _log.warning(
-        "the fleet is locked now: its key no longer publishes, and lets machines in for "
-        f"{KEY_TOKEN_LIFE_S / DAY_S:.0f} days",
-        hint="give each publisher a token: 'strew token new --role publish'. When 'strew access' "
-        f"lists all machines, run 'strew token revoke {FLEET_KEY_TOKEN}'",
-    )
 
 
 def _countersign(settings: Settings, key: FleetKey | None, database: Database | None) -> None:
@@ -208,7 +239,7 @@ def _countersign(settings: Settings, key: FleetKey | None, database: Database | 
         if len(record.signatures) > 1:
             return signatory.countersign(record)  # its publisher has signed first
         signatures = signatory.countersign(record).signatures[::-1]  # a tracker renews it then
-        return msgspec.structs.replace(record, signatures=signatures)
+        return replace(record, signatures=signatures)
 
     newest: dict[str, Named] = {}
     for named in sorted((*saved, *_named_in(folder / _NAMES)), key=lambda n: rank(n.publication)):
@@ -242,28 +273,72 @@ def _anew(
 # --- the other machines --------------------------------------------------------------------------
 
 
-def forget_key(settings: Settings) -> None:
-    """Delete the key that strew had saved on a machine, once that has a certificate. It stays if
-    the settings have it, because they may name that file. Raises DiskError."""
+async def join(
+    settings: Settings, enrol: Callable[[str], Awaitable[None]], beside: Iterable[Path]
+) -> None:
+    """Give a machine that has only a saved key its certificate, and then delete that key. This
+    waits until an issuer runs. `beside` are the data folders of the processes of --join on this
+    machine, whose key a node used without saving it. Raises StrewError."""
     folder = settings.data_folder
-    key = _saved_key(folder)
-    if key is not None and has_enrolled(folder) and key.text != settings.fleet_key:
+    saved = _saved_key(folder)
+    if not (settings.tls_cert or settings.fleet_key or has_enrolled(folder)):
+        _warn_of_tokens(folder)
+        if key := saved or next(filter(None, map(_saved_key, filter(_is_readable, beside))), None):
+            await _enrol(partial(enrol, token_of(key)), has_token=bool(settings.join_token))
+    # the settings may name the file
+    if saved is not None and has_enrolled(folder) and saved.text != settings.fleet_key:
         _remove(folder / _KEY)
 
 
-def inherited(settings: Settings) -> frozenset[Publication]:
-    """The records that count on this machine without a trusted signature. That ends when the fleet
-    has had the time to upgrade, and all are replaced. Raises DiskError."""
-    path = settings.data_folder / UNLOCKED
-    known = {each.publication.reference: each for each in _named_in(path.with_name(_NAMES))}
-    records = [] if settings.trust else [named.publication for named in _named_in(path)]
-    records = [record for record in records if not takes_access(record)]
-    with as_disk_errors("read", path):
-        is_old = clocks.unix_s() - path.stat().st_mtime > KEY_TOKEN_LIFE_S
-    if is_old:
+def _is_readable(folder: Path) -> bool:
+    return os.access(folder / _KEY, os.R_OK)
+
+
+async def _enrol(enrol: Callable[[], Awaitable[None]], *, has_token: bool) -> None:
+    logged = ""
+    for failures in itertools.count(1):
+        try:
+            return await enrol()
+        except DeniedError as error:
+            if has_token:
+                return _log.info("the fleet key does not let this machine in", reason=error.message)
+            raise DeniedError(
+                f"this fleet is locked, and its key lets no machine in any more: {error.message}",
+                hint="make a token with 'strew token new --role join', and give it as "
+                "STREW_JOIN_TOKEN",
+            ) from None
+        except (NotFoundError, ProtocolError, UnavailableError) as error:
+            if error.message != logged:
+                logged = error.message
+                _log.warning(_WAITING[0], reason=logged, hint=_WAITING[1])
+        await asyncio.sleep(_PAUSES.pause_s(failures))
+
+
+def _warn_of_tokens(folder: Path) -> None:
+    """Name the tokens that were made at a node which is no issuer now."""
+    now_s = clocks.unix_s()
+    live = [t for t in Vault(folder).records() if t.state(now_s) == "live" and not t.is_owners]
+    if live:
+        _log.warning(
+            "the tokens that were made at this node no longer work",
+            tokens=", ".join(token.name or token.id for token in live),
+            hint="make new ones at the tracker or the first node: 'strew token new'",
+        )
+
+
+def kept(settings: Settings) -> frozenset[Publication]:
+    """The records that count on this machine without a trusted signature. When the fleet has had
+    the time to upgrade, that ends for those which were replaced. Raises DiskError."""
+    folder = settings.data_folder
+    saved = [] if settings.trust or settings.tls_cert else _named_in(folder / UNLOCKED)
+    records = [named.publication for named in saved if not takes_access(named.publication)]
+    with as_disk_errors("read", folder / UNLOCKED):
+        age_s = clocks.unix_s() - (folder / UNLOCKED).stat().st_mtime
+    if age_s > KEY_TOKEN_LIFE_S:
+        known = {named.publication.reference for named in _named_in(folder / _NAMES)}
         records = [record for record in records if record.reference not in known]
-        if not records:
-            _remove(path)
+    if not records:
+        _remove(folder / UNLOCKED)
     return frozenset(records)
 
 

@@ -37,7 +37,7 @@ def _save_lock(cursor: Cursor) -> None:
 def _mark_unlocked(cursor: Cursor) -> None:
     """Add the row UNLOCKED if the fleet has no lock; see strew.migrations.access."""
     cursor.execute(
-        "INSERT INTO strew.files SELECT %s, '' WHERE NOT EXISTS"
+        "INSERT INTO strew.files SELECT %s, '[]' WHERE NOT EXISTS"
         " (SELECT FROM strew.files WHERE name = 'fleet.state') ON CONFLICT DO NOTHING",
         (UNLOCKED,),
     )

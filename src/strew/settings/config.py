@@ -109,6 +109,8 @@ class Configuration:
     """The file in join-token, if it is gone and no longer needed."""
     warning: str = ""
     """Names the settings that were given but are ignored; empty if there are none."""
+    ignored: Mapping[str, str] = field(default_factory=dict)
+    """The values of those settings, by key."""
 
 
 class _Given(msgspec.Struct, frozen=True):
@@ -141,6 +143,7 @@ def load(
         *of_file,
         _from_defaults(environ, role),
     ]
+    unused = {key: each[key].texts[0] for key in IGNORED for each in layers[::-1] if key in each}
     warning = _drop_ignored(layers)
     deleted = _drop_deleted_token(layers, role)
     for layer in layers:
@@ -168,7 +171,15 @@ def load(
                 overridden.append(setting.key)
     is_file_named = bool(config_path or environ.get("STREW_CONFIG"))
     return Configuration(
-        Settings(**values), origins, file, is_file_named, text, tuple(overridden), deleted, warning
+        Settings(**values),
+        origins,
+        file,
+        is_file_named,
+        text,
+        tuple(overridden),
+        deleted,
+        warning,
+        unused,
     )
 
 
@@ -337,7 +348,7 @@ def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: obje
     origin = Origin(Precedence.FILE, f"{path}: {where}{key}")
     known = key.lower().replace("_", "-")
     if known in IGNORED:
-        layer[known] = _Given((), origin)
+        layer[known] = _Given((str(value),), origin)
         return
     setting = KEYS.get(known)
     if setting is None:

@@ -21,6 +21,7 @@ from strew.security.trust_file import TRUST_FILE
 from strew.security.vault import TOKENS_FILE
 from strew.settings.config import AUTHORITY_FILE
 from strew.store.disk import require_current_format
+from strew.store.system.folder_format import UNFINISHED_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.store.system.textfile import decode_text
@@ -32,7 +33,7 @@ from strew.tracker.state.state import StateStore
 STATE_FILE: Final = "tracker.sqlite"
 
 KEY_FILES: Final = (PUBLISHER_FILE, AUTHORITY_FILE)
-FILES: Final = (*KEY_FILES, TRUST_FILE, TOKENS_FILE)
+FILES: Final = (*KEY_FILES, TRUST_FILE, TOKENS_FILE, UNFINISHED_FILE)
 """Small files of a data folder that another tracker needs."""
 
 

@@ -46,6 +46,8 @@ class SavedNames:
         learn of a name only by gossip."""
         self._saved = (await in_thread(self._file.load) or [])[:NAMES_MAX]
         pace = LoopTurns()
+        for record in sorted(filter(self._trusting.admits, self._trusting.trust.kept), key=rank):
+            names.add(record)
         for named in self._saved:
             publication = self._trusting.adopt(named.publication)
             self._driver.tell(Remembered(publication, named.holders))

@@ -86,6 +86,8 @@ class NameEvents:
 
     def admits(self, publication: Publication) -> bool:
         """Whether a publication is trusted; if not, the installer reports that."""
+        if self._trusting.trust.is_only_kept(publication):
+            return False  # gossip would not take the countersigned record in its place
         self._names.refresh_soon()
         is_trusted = self._trusting.admits(publication)
         if not is_trusted:

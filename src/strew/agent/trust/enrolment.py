@@ -151,11 +151,6 @@ def _anchors_in(welcome: Welcome) -> list[Anchor]:
         raise ProtocolError(f"the issuer has sent an invalid key: {error.message}") from None
 
 
-def join_token_of(settings: Settings) -> str | None:
-    """The token with which a machine gets in if its certificate or its fleet key does not count."""
-    return settings.join_token
-
-
 class Enrolled:
     """Keeps the certificate of the running node with the id `node` valid. `recorded` gives the
     addresses of the recorded issuers."""
@@ -240,16 +235,23 @@ class Enrolled:
     async def _return_by_token(self, error: DeniedError) -> bool:
         """Enrol with the join token if the fleet key does not count, or if the membership of an
         ephemeral machine has lapsed. Returns whether that has let the machine in."""
-        own, token = self._holding.certified, join_token_of(self._settings)
-        is_ephemeral = own is not None and own.is_ephemeral
-        if token is None or not self._settings.join:
+        own, settings = self._holding.certified, self._settings
+        is_refused, key = isinstance(error, KeyRefusedError), fleet_key_of(settings)
+        if not settings.join or not (is_refused or (own is not None and own.is_ephemeral)):
             return False
-        if not (is_ephemeral or isinstance(error, KeyRefusedError)):
-            return False
-        try:
-            await self._enrolling.enrol(token)
-        except StrewError as refusal:
-            _log.info("the join token does not let this machine in", reason=refusal.message)
+        tokens = [settings.join_token] if settings.join_token else []
+        if is_refused and key is not None:
+            from strew.migrations.access import token_of
+
+            tokens.append(token_of(key))
+        for token in tokens:
+            try:
+                await self._enrolling.enrol(token)
+                break
+            except StrewError as refusal:
+                log = _log.info if token == settings.join_token else _log.debug
+                log("the join token does not let this machine in", reason=refusal.message)
+        else:
             return False
         if (own := self._holding.certified) is not None and own.digits != self._node:
             _log.warning("the join token has given this machine a new id: restarting")

@@ -34,7 +34,7 @@ from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import FLEET_KEY_TOKEN, Record
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.vault import Vault
@@ -121,7 +121,8 @@ class CertificateEviction:
         tracker's own admin token always ends, and leaves the tokens that were made with it."""
         vault = self._vault
         if holder is not None:
-            held = filter(None, map(vault.record, dict.fromkeys((holder.token, holder.has))))
+            ids = holder.token, holder.has, *self._of_fleet_key(holder.at_ms / 1000)
+            held = filter(None, map(vault.record, dict.fromkeys(ids)))
             live = [r for r in held if r.role == "join" and r.state(vault.now()) == "live"]
             kept = [record for record in live if request.alone or record.ephemeral]
             own = [r for r in vault.records() if r.owner == holder.node and not r.revoked_s]
@@ -129,15 +130,23 @@ class CertificateEviction:
         if (token := vault.record(request.peer)) is None:
             return [], []
         made = vault.made_with(token.id)
+        if token.role == "publish":
+            made += filter(None, map(vault.record, self._of_fleet_key(token.made_s)))
         return ([token], made) if request.alone else ([token, *made], [])
+
+    def _of_fleet_key(self, since_s: float) -> list[str]:
+        """FLEET_KEY_TOKEN, if that is valid and a peer has been in the fleet since before it."""
+        token = self._vault.record(FLEET_KEY_TOKEN)
+        is_live = token is not None and token.state(self._vault.now()) == "live"
+        return [token.id] if token and is_live and since_s < token.made_s else []
 
     def _revoke(self, request: EvictionRequest, tokens: Sequence[Record]) -> tuple[str, ...]:
         """Revoke these tokens. Returns the ids of all that ended, which include any that the peer
         has made since they were listed."""
         vault = self._vault
         if tokens and tokens[0].id == request.peer and not request.alone:
-            return tuple(record.id for record in vault.revoke_all(request.peer))
-        return tuple(vault.revoke(record.id).id for record in tokens)
+            tokens = [*vault.revoke_all(request.peer), *tokens]
+        return tuple(dict.fromkeys(vault.revoke(record.id).id for record in tokens))
 
     def _came_with(self, issuer: Issuer, token_id: str) -> list[Holder]:
         """The other machines that a join token has let in, and that are not evicted."""

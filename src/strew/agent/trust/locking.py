@@ -20,8 +20,9 @@ from strew.discovery.announce.naming import renewals, renewed
 from strew.errors import DiskError, NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import FLEET_KEY_TOKEN, Record
 from strew.security.trust.anchors import PublicKey
+from strew.security.vault import Vault
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
@@ -43,6 +44,7 @@ class Locking:
         saved_names: SavedNames,
         fleet: FleetView,
         clients: Clients,
+        vault: Vault,
         custody: Custody | None,
         present: Callable[[], Awaitable[None]],
     ) -> None:
@@ -53,6 +55,7 @@ class Locking:
         self._saved_names = saved_names
         self._fleet = fleet
         self._clients = clients
+        self._vault = vault
         self._custody = custody
         self._present = present
 
@@ -89,6 +92,8 @@ class Locking:
         if is_replaced:
             if (signer := custody.holding.signer) is not None:
                 await self._sign_again(signer)
+                if self._vault.record(FLEET_KEY_TOKEN) is not None:
+                    await in_thread(self._vault.revoke, FLEET_KEY_TOKEN)
             await custody.replace()
             await self._present()
             try:  # the caller may copy tls/ca.pem at once

@@ -29,7 +29,7 @@ from strew.security.access.joining import (
     renewal_statement,
     statement_of,
 )
-from strew.security.access.tokens import id_of, pin_of, verifier_of
+from strew.security.access.tokens import id_of, is_proved, pin_of, verifier_of
 from strew.security.certificates import copying
 from strew.security.certificates.authority import (
     Authority,
@@ -66,6 +66,7 @@ async def enrol(client: NodeClient, token: str, asked: bytes, node: str, zone: s
     with contextlib.suppress(*UNREADABLE):
         authority = x509.load_pem_x509_certificate(welcome.authority.encode())
         is_pinned = not pin or _has_pin(authority, welcome.lineage, pin)
+        is_pinned |= is_proved(token, pin_of_authority(authority), welcome.proof)
         is_alone = pem_of(authority) == welcome.authority.encode()
         statement = statement_of(said, answer.sealed)
         if is_pinned and is_alone and is_signed_by(authority, statement, answer.signature):

@@ -139,18 +139,24 @@ class Negotiator:
         """Trust the authority that the token pins. Raises DeniedError if there is none there."""
         pin = self.keyring.pin
         if pin not in _authorities:
-            from strew.security.certificates.authority import pinned_in  # slow to load
+            from strew.security.certificates.authority import pinned_in, proved_in  # slow to load
 
-            pem = await self.authorities_at(session, address)
+            pem = await self.authorities_at(session, address, id_of(token))
             if (found := pinned_in(pem, pin)) is None:
-                raise _of_another_fleet(address, token) if pin else _without_pin(address, token)
+                if (found := proved_in(pem, token)) is None:
+                    raise _of_another_fleet(address, token) if pin else _without_pin(address, token)
+                return self.keyring.trust(found)  # another token may have the same pin
             _authorities[pin] = found, pem
         if not self.keyring.authority:
             self.keyring.trust(_authorities[pin][0])
 
-    async def authorities_at(self, session: aiohttp.ClientSession, address: Address) -> bytes:
-        """The certificates that a process names, in PEM. Anybody may have sent them."""
-        return await self._open_route(session, address, "/api/v1/authority", Channel(False))
+    async def authorities_at(
+        self, session: aiohttp.ClientSession, address: Address, token_id: str = ""
+    ) -> bytes:
+        """The certificates that a process names, in PEM, and its proof for a token if that needs
+        one. Anybody may have sent them."""
+        path = "/api/v1/authority" + (f"?proof={token_id}" if token_id else "")
+        return await self._open_route(session, address, path, Channel(False))
 
     async def _open_route(
         self, session: aiohttp.ClientSession, address: Address, path: str, channel: Channel
@@ -235,7 +241,7 @@ def named_with(pin: bytes) -> bytes:
 def _of_another_fleet(address: Address, token: str) -> DeniedError:
     return DeniedError(
         f"tracker {address} has no certificate of the fleet that made token {id_of(token)}",
-        hint="check the address and the token",
+        hint="check the address and the token, or make a new one: 'strew token new'",
     )
 
 

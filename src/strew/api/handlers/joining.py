@@ -33,7 +33,7 @@ from strew.security.access.joining import (
     renewal_statement,
     statement_of,
 )
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import Record, proof_for
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.uses import TokenUse
 from strew.security.vault import ADMIN_FILE, Vault
@@ -147,7 +147,8 @@ class JoinHandlers:
         _require_same(issuer, authority)
         self._gate.note(request, "certificate", node=holder.node, zone=holder.zone, id=holder.token)
         lineage = authority.lineage_pem.decode()
-        welcome = Welcome(issuer.pem.decode(), certificate.decode(), self._anchors(), lineage)
+        pem, proof = issuer.pem.decode(), proof_for(record, issuer.pin)
+        welcome = Welcome(pem, certificate.decode(), self._anchors(), lineage, proof)
         sealed = encrypt_welcome(record.verifier, said, welcome)
         return json_response(EnrolAnswer(sealed, authority.sign(statement_of(said, sealed))))
 

@@ -15,7 +15,7 @@ from strew.api.server.gate import Gate, Handler, shown_by
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UsageError
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import Record, proof_for
 
 REQUEST_BYTES_MAX = 4096
 
@@ -82,5 +82,10 @@ class StateHandlers:
         vault = self._gate.guard.vault
         return vault.record(shown_by()) if vault is not None else None
 
-    async def _authority(self, _request: web.Request) -> web.Response:
-        return web.Response(body=self._states.authority(), content_type=PEM)
+    async def _authority(self, request: web.Request) -> web.Response:
+        """The certificates, after a line with the proof for a token that pins none of them."""
+        vault, body = self._gate.guard.vault, self._states.authority()
+        record = vault.record(request.query.get("proof", "")) if vault is not None else None
+        if vault is not None and record is not None and (proof := proof_for(record, vault.pin)):
+            body = f"{proof.hex()}\n".encode() + body
+        return web.Response(body=body, content_type=PEM)

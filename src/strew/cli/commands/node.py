@@ -23,6 +23,7 @@ from strew.cli.inputs.flags import (
     StoreFlags,
 )
 from strew.cli.inputs.second_process import with_free_folder
+from strew.cli.inputs.upgrading import finish_as_issuer, finish_as_member
 from strew.cli.service import (
     SettingsSource,
     TransferReports,
@@ -99,12 +100,15 @@ async def _run(source: SettingsSource, out: Output) -> int:
         if found.deleted_token:
             out.note(f"starting without the join token: {found.deleted_token!r} does not exist")
         # after the folder is locked and writable, because a join token can be used only once
+        kept = await finish_as_member(settings)
+        await finish_as_issuer(settings, found)
         await retrying(partial(join_as_node, settings), fleet_start(settings, out))
         reports = TransferReports(out)
         served = Mirrors(settings)
         custody = await in_thread(_custody, settings)
         issuer = custody.issuer if custody is not None else None
         with open_trusting(settings, settings.data_folder, publishes=bool(issuer)) as trusting:
+            trusting.trust.kept = kept
             protection = Protection.of_member(settings, trusting, custody and custody.holding)
             async with (
                 open_guard(settings, pins=issuer.pins if issuer is not None else (b"",)) as guard,

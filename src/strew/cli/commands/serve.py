@@ -36,6 +36,7 @@ from strew.cli.inputs.flags import (
     StoreFlags,
 )
 from strew.cli.inputs.second_process import with_free_folder
+from strew.cli.inputs.upgrading import finish_as_issuer, finish_as_member
 from strew.cli.service import (
     SettingsSource,
     TransferReports,
@@ -117,11 +118,14 @@ async def _serve(source: SettingsSource, out: Output) -> int:
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
+        kept = await finish_as_member(settings)
         await retrying(partial(join_as_tracker, settings), fleet_start(settings, out))
         async with _database(settings) as database:
             await in_thread(_share_secrets, settings, database)
+            await finish_as_issuer(settings, found, database)
             reports = TransferReports(out)
             with open_trusting(settings, folder, publishes=True) as trusting:
+                trusting.trust.kept = kept
                 number, address = await _run(
                     source, settings, disk, database, trusting, reports, out
                 )

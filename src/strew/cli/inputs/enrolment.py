@@ -40,7 +40,8 @@ COPY_WITHIN_S = 3.0
 _log = Logger(__name__)
 
 
-def _enrolling(settings: Settings) -> Enrolling:
+def enrolling_of(settings: Settings) -> Enrolling:
+    """What gets the certificate of a process that has not started yet."""
     return Enrolling(settings, HeldCertificate(settings.data_folder), trusting_of(settings))
 
 
@@ -50,7 +51,7 @@ async def join_as_node(settings: Settings) -> None:
     machine has no certificate that counts. Raises StrewError."""
     if settings.tls_cert is not None or is_there(settings.data_folder / AUTHORITY_FILE):
         return
-    enrolling, token = _enrolling(settings), settings.join_token
+    enrolling, token = enrolling_of(settings), settings.join_token
     holding = enrolling.holding
     if settings.join or holding.has_enrolled:
         await in_thread(_use_key, enrolling)
@@ -177,7 +178,7 @@ async def join_as_tracker(settings: Settings) -> None:
     folder, token = settings.data_folder, settings.join_token
     if settings.tls_cert is not None:
         return
-    enrolling = _enrolling(settings)
+    enrolling = enrolling_of(settings)
     holding = enrolling.holding
     restore_id(settings, holding)
     if (settings.tls_issuer, settings.state) != (None, None) or not settings.join:

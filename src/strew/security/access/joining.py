@@ -180,6 +180,8 @@ class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
     certificate: Pem
     trust: Anchors = ()
     lineage: Lineage = ""
+    proof: Signature = b""
+    """See strew.security.access.tokens.proof_for."""
 
     @property
     def chain(self) -> bytes:

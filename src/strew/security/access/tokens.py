@@ -96,7 +96,14 @@ SCOPE_CHARS_MAX = PATTERN_CHARS_MAX + 2
 ENDED_KEPT_S = 7 * DAY_S
 """How long used, revoked and expired tokens are still listed."""
 
+FLEET_KEY_TOKEN: Final = "0" * 16
+"""The id of the join token that a fleet key can become (strew.migrations.access). A machine keeps
+its id with it. Every machine from before it may have it, so it ends with an eviction of any."""
+
 _DOMAIN = b"strew token 1"
+
+_ED25519 = bytes.fromhex("302a300506032b6570032100")
+"""What precedes such a key in the bytes that a pin is the digest of (RFC 8410, section 4)."""
 
 
 class Fault(StrEnum):
@@ -155,7 +162,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When the last machine used the token up."""
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
     pinned: bool = False
-    """Whether the token has a pin."""
+    """Whether the token pins an authority."""
+    pinned_key: Annotated[bytes, msgspec.Meta(max_length=32)] = b""
+    """The Ed25519 key that it pins instead, if any; see `proof_for`."""
     owner: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """The id of the process that has the token in `admin.token`."""
     tracker: bool = False
@@ -297,6 +306,25 @@ def verifier_of(token: str) -> bytes:
     """What the issuer stores of a token; 32 bytes."""
     token_id, _, secret = token.partition(".")
     return hmac.new(secret.encode(), _DOMAIN + token_id.encode(), hashlib.sha256).digest()
+
+
+def proof_for(record: Record, pin: bytes) -> bytes:
+    """How the issuer whose authority has a pin proves itself to the holder of a token that pins no
+    authority: only those two know the verifier. Empty for any other token."""
+    return b"" if record.pinned or not pin else _proof(record.verifier, pin) + record.pinned_key
+
+
+def is_proved(token: str, pin: bytes, proof: bytes) -> bool:
+    """Whether a proof is that of the authority with a pin. None counts for a token that pins an
+    authority, or one holder could pose as the issuer to another. No authority has an Ed25519 key,
+    so a token with the pin of one pins no authority."""
+    mac, key = proof[:SECRET_BYTES], proof[SECRET_BYTES:]
+    pins_none = pin_of(token) in (b"", hashlib.sha256(_ED25519 + key).digest()[:PIN_BYTES])
+    return pins_none and hmac.compare_digest(mac, _proof(verifier_of(token), pin))
+
+
+def _proof(verifier: bytes, pin: bytes) -> bytes:
+    return hmac.digest(verifier, b"strew authority 1" + pin, "sha256")
 
 
 class Tokens:

@@ -36,7 +36,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
 from strew.fleet_key import FleetKey
-from strew.security.access.tokens import PIN_BYTES
+from strew.security.access.tokens import PIN_BYTES, is_proved
 from strew.security.certificates.files import (
     is_there,
     private_pem,
@@ -550,6 +550,17 @@ def pinned_in(pem: bytes, pin: bytes) -> str | None:
         for certificate in x509.load_pem_x509_certificates(pem):
             if pin_of_authority(certificate) == pin:
                 return pem_of(certificate).decode()
+    return None
+
+
+def proved_in(answer: bytes, token: str) -> str | None:
+    """The first of these certificates in PEM, if the line before them proves that it is the
+    authority of a token that pins none (strew.security.access.tokens.proof_for)."""
+    with contextlib.suppress(*UNREADABLE):
+        line, _, pem = answer.partition(b"\n")
+        authority = x509.load_pem_x509_certificates(pem)[0]
+        if is_proved(token, pin_of_authority(authority), bytes.fromhex(line.decode())):
+            return pem_of(authority).decode()
     return None
 
 

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from strew import clocks
 from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, UsageError
 from strew.security.access.joining import NOT_ENROLLED
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import FLEET_KEY_TOKEN, Record
 from strew.security.certificates.authority import (
     ISSUED_FOR_S,
     LOOPBACK_HOSTS,
@@ -121,7 +121,7 @@ class Issuer:
                 hint="on a tracker's machine, run: strew token new --role join --tracker",
             )
         key, known = digest_of(applicant.public), self.holders.get(node)
-        if known is None or known.key != key:
+        if known.key != key if known is not None else token.id != FLEET_KEY_TOKEN:
             node = digits_of(b"key", key)
             known = self.holders.get(node)
         self._refuse_evicted(node)

@@ -74,6 +74,9 @@ class Trust:
     ) -> None:
         self.member = member
         self.own = tuple(own)
+        self.kept: frozenset[Publication] = frozenset()
+        """Records that this machine has accepted for a key that no longer counts. They stay valid
+        here, unless one of their keys is revoked, but are not passed on."""
         self._floors: dict[str, dict[KeyId, tuple[int, ArtifactId]]] = {}
         self._checked: BoundedMap[bytes, bool] = BoundedMap(CHECKED_MAX)
         self.anchors: tuple[Anchor, ...] = ()
@@ -118,7 +121,7 @@ class Trust:
             return Refusal("untrusted", f"{reference} is reserved for {reserved_for}")
         if not publication.signatures:
             return Refusal("unsigned", f"{reference} is not signed")
-        if not self.signers(publication, kind):
+        if not (self.signers(publication, kind) or self._is_kept(publication)):
             key_ids = ", ".join(signature.key for signature in publication.signatures)
             return Refusal(
                 "untrusted",
@@ -132,6 +135,13 @@ class Trust:
                 "which was accepted before",
             )
         return None
+
+    def _is_kept(self, record: Publication) -> bool:
+        return record in self.kept and all(s.key not in self.revoked for s in record.signatures)
+
+    def is_only_kept(self, record: Publication) -> bool:
+        """Whether a record is in `kept`, and has no trusted signature."""
+        return bool(self.kept) and record in self.kept and not self.signers(record)
 
     @property
     def trusts_members(self) -> bool:

@@ -1,7 +1,7 @@
 """The format of a data folder: one number, in the file `format`.
 
 The folder's databases carry the same number as their `user_version`. All code outside of
-strew.migrations reads and writes only FORMAT, and a folder that has it never imports that package.
+strew.migrations reads and writes only FORMAT, and a finished folder never imports that package.
 """
 
 import contextlib
@@ -18,6 +18,10 @@ FIRST_FORMAT: Final = 1
 """The format of a folder without the file."""
 
 FORMAT_FILE: Final = "format"
+
+UNFINISHED_FILE: Final = "unlocked.json"
+"""A step leaves this file for the rest of a conversion, which needs the settings of a process; see
+strew.migrations.access."""
 
 _SIGNS_OF_USE = ("index.sqlite", "tracker.sqlite", "node.id", "tokens.json")
 """A folder without any of these is new, even if it was given keys."""
