@@ -15,6 +15,7 @@ from msgspec import structs
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.member import MemberProcess
 from strew.agent.reloading import Reloader
+from strew.agent.supervision import is_restarting
 from strew.cli.inputs.flags import FlagGroup, own_configuration
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
@@ -158,7 +159,10 @@ async def stop_or_failure(
     if stopped.done():
         return stopped.result()
     if refused.done():
-        raise refused.result()
+        await agent.keeper.ask_now()  # an issuer tells the reason, or takes the join token
+        if is_restarting():
+            return await stopped
+        raise agent.keeper.obstacle() or refused.result()
     raise StrewError(
         f"this process stops: its task {broken.result()!r} keeps failing",
         hint="the log has the reason; start it again",
