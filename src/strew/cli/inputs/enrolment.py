@@ -190,8 +190,14 @@ async def join_as_tracker(settings: Settings) -> None:
     if by_key is not None and (holding.authority is None or by_key.succeeds(holding.authority)):
         if can_sign and token is None:
             return  # it asks while it runs, so that a tracker that hangs does not delay its start
-        if await _copy_by_key(enrolling, by_key) or token is None:
+        if await _copy_by_key(enrolling, by_key):
             return
+        if token is None:
+            raise DeniedError(
+                "the fleet key of this tracker does not count: the fleet has another one, or none",
+                hint="give it the present key, or the token of "
+                "'strew token new --role join --tracker'",
+            )
     elif can_sign and (
         is_there(folder / AUTHORITY_FILE) or (holding.has_key and not (has_lost or token))
     ):
