@@ -1,5 +1,6 @@
 """The dashboard in a real browser, on a real fleet."""
 
+import contextlib
 import json
 import random
 import shlex
@@ -12,9 +13,11 @@ import pytest
 from playwright.sync_api import Browser, Route
 
 from strew import __version__
-from strew.security.access.links import LINK_S, link_token
+from strew.security.access.links import LINK, LINK_S, make_link, maker_in
+from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.own import files_in
 from tests.dashboard.browser import PHONE, Look, Theme, browser, kept_profile, looking
-from tests.support.machines import Fleet, Machine
+from tests.support.machines import Api, Fleet, Machine
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -300,7 +303,7 @@ def test_the_token_leaves_the_address_and_without_one_nothing_is_shown(
     with looking(chromium, done.root) as look:
         look.go("/members")
         field = look.page.get_by_role("textbox", name="Token")
-        field.fill("r." + "0" * 64)
+        field.fill("0" * 16 + "." + "A" * 43)
         look.page.get_by_role("button", name="Sign in").click()
         until(lambda: field.is_visible() and not field.input_value(), "to be asked again")
         assert [text for text in look.complaints if "401" in text] == look.complaints
@@ -319,7 +322,8 @@ def test_the_token_leaves_the_address_and_without_one_nothing_is_shown(
 def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
     done: Shown, chromium: Browser, tmp_path: Path
 ) -> None:
-    link = link_token(done.fleet.key, time.time())
+    keyring, maker = Keyring(files_in(done.fleet.data)), maker_in(done.token)
+    link = make_link(keyring, LINK, maker, time.time() + LINK_S)
     with kept_profile(chromium, tmp_path) as page:
         look = Look(page, done.root)
         look.go("/members", link)
@@ -330,7 +334,7 @@ def test_a_printed_address_leaves_nothing_in_the_history_that_lasts(
     assert link.encode() in history  # the browser keeps what it opened, whatever the page does
     assert done.token.encode() not in history
     with looking(chromium, done.root) as look:
-        look.go("/members", link_token(done.fleet.key, time.time() - LINK_S))
+        look.go("/members", make_link(keyring, LINK, maker, time.time()))
         look.has("this link has expired")
         assert [text for text in look.complaints if "403" in text] == look.complaints
         look.complaints.clear()
@@ -394,10 +398,56 @@ def test_many_tabs_leave_each_other_connections(done: Shown, chromium: Browser) 
         first.get_by_text("live", exact=True).wait_for()
 
 
+def takes(node: Machine, token: str) -> bool:
+    with contextlib.suppress(OSError):
+        return bool(Api(node.port, node.data, token).json("node"))
+    return False
+
+
+@pytest.mark.guard("A scope limits reading")
+@pytest.mark.parametrize(
+    ("role", "scope", "at_node"),
+    [
+        ("read", "app:*", False),
+        ("read", "app:*", True),
+        ("publish", "app:*", False),
+        ("read", "app:odd", False),
+    ],
+)
+def test_every_page_works_with_a_scope_and_shows_no_other_name(
+    done: Shown, chromium: Browser, role: str, scope: str, at_node: bool
+) -> None:
+    fleet, node = done.fleet, done.fleet.machines["two"]
+    (fleet.folder / "secret.bin").write_text("hidden")
+    fleet.push(fleet.folder / "secret.bin", "secret:1")
+    token = fleet.token(role, "--scope", scope)
+    until(lambda: not at_node or takes(node, token), "the token at the node")
+    pages = {
+        "/transfers": "app:odd",
+        "/transfer/app:odd": "every machine has it",
+        "/report/app:odd": "app:odd",
+        "/artifact/app:odd": ODD_NAME,
+        "/releases": "Releases",
+        "/releases/app": "Who changed app" if scope == "app:*" else "a token for all tags",
+        "/members": MACHINES,
+        f"/machine/{done.ids['one']}": "Neighbours",
+    }
+    with looking(chromium, f"http://{node.at}/" if at_node else done.root) as look:
+        look.go("/", token)
+        for view, text in pages.items():
+            look.go(view)
+            look.page.locator("main").get_by_text(text).first.wait_for()
+            assert "secret" not in look.text("main") and "credential" not in look.text("main"), view
+        if scope != "app:*":  # the history tells of all tags
+            look.complaints[:] = [text for text in look.complaints if "403" not in text]
+    fleet.result("rm", "secret:1")
+
+
 def test_a_node_shows_what_it_knows_itself(done: Shown, chromium: Browser) -> None:
-    node = done.fleet.machines["two"]
+    node, token = done.fleet.machines["two"], done.fleet.token("read")
+    until(lambda: takes(node, token), "the token at the node")
     with looking(chromium, f"http://127.0.0.1:{node.port}/") as look:
-        look.go("/members", done.token)
+        look.go("/members", token)
         look.has(f"127.0.0.1:{node.port} sees them")
         until(lambda: look.page.locator("tbody tr").count() >= 5, "all members")
         look.go("/transfer/app:odd")

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import Error
 
+from strew.security.access.links import maker_in
 from tests.dashboard.browser import WITHIN_MS, browser
 from tests.support.machines import Fleet
 from tests.support.ports import own_port
@@ -13,7 +14,7 @@ from tests.support.ports import own_port
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 
 
-def test_it_works_in_a_browser_before_and_after_a_lock(tmp_path: Path) -> None:
+def test_it_works_in_a_browser_until_it_is_revoked(tmp_path: Path) -> None:
     listen = f"0.0.0.0:{own_port()}"
     with Fleet(tmp_path, "--listen", listen) as fleet, browser() as chromium:
 
@@ -30,13 +31,9 @@ def test_it_works_in_a_browser_before_and_after_a_lock(tmp_path: Path) -> None:
         machines = page.get_by_text("How this process finds the others").first
         machines.wait_for()
 
-        fleet.result("lock", "--force")
-        page.get_by_text("The fleet is locked").wait_for()
-        token = fleet.result("token", "new", "--role", "read")["token"]
-        assert fleet.serve.stop() == 0
-        fleet.serve = fleet.start("serve", "--listen", listen)
-        assert "#" not in printed()
-        page.goto(f"{printed()}#/members")
+        token = fleet.token("read")
+        fleet.result("token", "revoke", maker_in(printed().partition("#token=")[2]), "--alone")
+        page.get_by_text("this token was revoked").wait_for()
         page.get_by_role("textbox", name="Token").fill(token)
         page.get_by_role("button", name="Sign in").click()
         machines.wait_for()

@@ -1,4 +1,4 @@
-"""Files of artifacts over plain HTTP."""
+"""Files of artifacts over HTTP."""
 
 import random
 from collections.abc import AsyncIterator
@@ -9,7 +9,9 @@ import aiohttp
 import pytest
 from aiohttp import hdrs
 
-from tests.agent.gossiping_fleet import KEY, member, publish, write
+from tests.agent.gossiping_fleet import member, publish, write
+from tests.support.keyrings import keyring_of
+from tests.tracker.served import session_of
 
 SIZE_BYTES = 9000
 
@@ -22,10 +24,10 @@ async def served(folder: Path) -> AsyncIterator[tuple[aiohttp.ClientSession, str
             node, write(folder / "in/app", random.Random(1).randbytes(SIZE_BYTES)), "app:1"
         )
         at = "{}:{}".format(*node.address)
-        yield (
-            session,
-            f"http://{at}/files/{app.artifact}/app?token={KEY.read_token(app.artifact)}",
-        )
+        asked = f"https://{at}/api/v1/artifacts/{app.artifact}/address-token"
+        async with session.get(asked, ssl=keyring_of().client) as answer:
+            token = (await answer.json())["token"]
+        yield session, f"http://{at}/files/{app.artifact}/app?token={token}"
 
 
 async def test_a_shared_cache_keeps_no_file_that_a_token_opened(tmp_path: Path) -> None:
@@ -85,30 +87,50 @@ async def test_a_refusal_says_which_credential_is_missing(tmp_path: Path) -> Non
 
 
 @pytest.mark.guard("A patch over HTTP needs the right to both versions")
-@pytest.mark.parametrize("opens", ["base", "next", "nothing"])
-async def test_a_patch_needs_the_token_of_its_base(tmp_path: Path, opens: str) -> None:
+@pytest.mark.parametrize("opens", ["both", "a scope", "an address"])
+async def test_a_patch_needs_the_right_to_its_base(tmp_path: Path, opens: str) -> None:
     """With the chunk, a patch gives bytes of its base."""
     old = random.Random(1).randbytes(SIZE_BYTES)
-    async with member(tmp_path / "node") as node, aiohttp.ClientSession() as session:
+    async with member(tmp_path / "node") as node, session_of() as session:
         base = publish(node, write(tmp_path / "1/app", old), "app:1").artifact
         new = publish(node, write(tmp_path / "2/app", b"x" + old[1:]), "app:2").artifact
-        token = {"base": KEY.read_token(base), "next": KEY.read_token(new), "nothing": ""}
-        url = "http://{}:{}/files/{}/".format(*node.address, new)
-        query = {"token": token["next"], "chunk": 0, "pack": 1, "base": base}
-        for given in ("base", opens):  # the first one leaves a patch that is kept
-            async with session.get(url, params=query | {"base_token": token[given]}) as answer:
+        root = "https://{}:{}".format(*node.address)
+        async with session.get(f"{root}/api/v1/artifacts/{new}/address-token") as answer:
+            address = await answer.json()
+        shown = {
+            "both": ({}, keyring_of().client),
+            "a scope": ({}, keyring_of(reads=("app:2",)).client),
+            "an address": (address, False),
+        }
+        for token, tls in (shown["both"], shown[opens]):  # the first leaves a patch that is kept
+            query = {"chunk": 0, "pack": 1, "base": base} | token
+            async with session.get(f"{root}/files/{new}/", params=query, ssl=tls) as answer:
                 body = await answer.read()
-        if opens == "base":
+        if opens == "both":
             assert len(body) < 100 and answer.headers["Strew-Lengths"] == str(len(body))
         else:
             assert body == b"x" + old[1:] and "Strew-Lengths" not in answer.headers
 
 
-async def test_a_rate_for_packing_must_be_a_whole_number(tmp_path: Path) -> None:
+async def test_a_download_with_a_scope_goes_on_when_its_tag_is_pushed_again(tmp_path: Path) -> None:
     async with member(tmp_path / "node") as node, aiohttp.ClientSession() as session:
+        first = publish(node, write(tmp_path / "1/app", b"first"), "app:1").artifact
+        url = "https://{}:{}/files/{}/app".format(*node.address, first)
+
+        async def status(reader: int) -> int:
+            tls = keyring_of(str(reader) * 32, reads=("app:*",)).client
+            async with session.get(url, ssl=tls) as answer:
+                return answer.status
+
+        assert await status(1) == 200
+        publish(node, write(tmp_path / "2/app", b"second"), "app:1")
+        assert (await status(1), await status(2)) == (200, 403)
+
+
+async def test_a_rate_for_packing_must_be_a_whole_number(tmp_path: Path) -> None:
+    async with member(tmp_path / "node") as node, session_of() as session:
         artifact = publish(node, write(tmp_path / "app", b"x" * SIZE_BYTES), "app:1").artifact
-        url = "http://{}:{}/files/{}/".format(*node.address, artifact)
-        query = {"token": KEY.read_token(artifact), "chunk": "0"}
+        url = "https://{}:{}/files/{}/".format(*node.address, artifact)
         for rate in ("abc", "-1", "nan", "1.5", "", "0", "9" * 5000):
-            async with session.get(url, params=query | {"pack": rate}) as answer:
+            async with session.get(url, params={"chunk": "0", "pack": rate}) as answer:
                 assert answer.status == (200 if rate.isdigit() else 400), rate

@@ -18,6 +18,8 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import FeedEvent
+from strew.api.client.enrolling import enrol
+from strew.api.client.negotiating import Negotiator, Unverified
 from strew.api.handlers.joining import JOINS_PER_MINUTE, JoinHandlers
 from strew.api.handlers.tokens import TokenHandlers
 from strew.api.server import gate
@@ -27,20 +29,33 @@ from strew.errors import DeniedError, NotFoundError, UnavailableError, UsageErro
 from strew.security.access.joining import (
     ChallengeAnswer,
     ChallengeRequest,
-    JoinAnswer,
+    EnrolAnswer,
     Welcome,
     encrypt_welcome,
     prove,
 )
-from strew.security.access.signing import REPLAY_NONCE
-from strew.security.access.tokens import id_of, verifier_of
+from strew.security.access.tokens import id_of, pin_of, verifier_of
 from strew.security.audit import AUDIT_FILE, AuditLog
-from strew.security.fleet_state import TOKENS_FILE
-from strew.security.vault import ADMIN_FILE, Vault
+from strew.security.certificates import issuing as certificates
+from strew.security.certificates.authority import Authority, new_key, request_of
+from strew.security.certificates.holders import CertificateHolders
+from strew.security.certificates.keyring import Keyring
+from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
+from tests.support.keyrings import KEY, keyring_of
 from tests.support.machines import Fleet
-from tests.tracker.served import KEY, listening
+from tests.tracker.served import listening, tracker_keyring
 
 ANCHORS = ("ed25519:" + "A" * 43,)
+
+
+def client_of(session: aiohttp.ClientSession, address: Address, token: str) -> NodeClient:
+    return NodeClient(session, address, token, tls=Negotiator(Keyring(pin=pin_of(token))))
+
+
+async def join(session: aiohttp.ClientSession, address: Address, token: str) -> Welcome:
+    """Enrol a new machine."""
+    client = NodeClient(session, address, tls=Unverified())
+    return await enrol(client, token, request_of(new_key()), "1" * 32, "")
 
 
 @dataclass(frozen=True)
@@ -53,8 +68,11 @@ class Issuer:
     session: aiohttp.ClientSession
     admin: NodeClient
 
-    def holder(self, token: str = "") -> NodeClient:
-        return NodeClient(self.session, self.address, None, token)
+    def holder(self, token: str) -> NodeClient:
+        return client_of(self.session, self.address, token)
+
+    async def join(self, token: str) -> Welcome:
+        return await join(self.session, self.address, token)
 
     def audited(self) -> list[dict[str, object]]:
         path = self.folder / AUDIT_FILE
@@ -64,15 +82,22 @@ class Issuer:
 @asynccontextmanager
 async def issuing(folder: Path) -> AsyncIterator[Issuer]:
     vault = Vault(folder)
+    own = certificates.Issuer(Authority.of_key(KEY), CertificateHolders(folder))
+    vault.use_authority(own.pins)
     guard = Guard(vault=vault, audit=AuditLog(folder))
-    gate = Gate(KEY, RequestMetrics(CollectorRegistry()), guard)
+    gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()), guard)
     app = web.Application(middlewares=[gate.strangers])
     app.add_routes(gate.routes(TokenHandlers(gate, vault).handlers()))
-    app.add_routes(gate.routes(JoinHandlers(gate, KEY, vault, lambda: ANCHORS).handlers()))
+    app.add_routes(gate.routes(JoinHandlers(gate, vault, lambda: ANCHORS, lambda: own).handlers()))
+
+    async def authority(_request: web.Request) -> web.Response:
+        return web.Response(body=own.pem)
+
+    app.add_routes(gate.routes({"authority": authority, "healthz": authority}))
     async with AsyncExitStack() as stack:
         address = await stack.enter_async_context(listening(app))
         session = await stack.enter_async_context(aiohttp.ClientSession())
-        admin = NodeClient(session, address, None, vault.make("admin")[1])
+        admin = client_of(session, address, vault.make("admin")[1])
         yield Issuer(folder, vault, address, session, admin)
 
 
@@ -95,17 +120,17 @@ async def test_a_token_that_is_no_admins_makes_none(tmp_path: Path) -> None:
         read = await issuer.admin.make("read")
         with pytest.raises(DeniedError, match="role read does not allow token-new"):
             await issuer.holder(read.token).make("admin")
-        fleet = NodeClient(issuer.session, issuer.address, KEY, KEY.publish_token())
-        with pytest.raises(DeniedError, match="role publish does not allow token-new"):
-            await fleet._exchange("POST", "/api/v1/tokens", fleet._publisher, data=b"{}")
+        with_key = NodeClient(issuer.session, issuer.address, tls=Negotiator(keyring_of()))
+        with pytest.raises(DeniedError, match="without a token does not allow token-new"):
+            await with_key.make("admin")
 
 
 async def test_a_machine_joins_once_by_a_token(tmp_path: Path) -> None:
     async with issuing(tmp_path) as issuer:
         token = (await issuer.admin.make("join")).token
-        assert await issuer.holder().join(token) == Welcome(KEY.text, ANCHORS)
+        assert (await issuer.join(token)).trust == ANCHORS
         with pytest.raises(DeniedError, match="is used up"):
-            await issuer.holder().join(token)
+            await issuer.join(token)
         [used] = [t for t in await issuer.admin.tokens() if t.role == "join"]
         assert (used.state, used.used_from) == ("used", "127.0.0.1")
 
@@ -113,7 +138,7 @@ async def test_a_machine_joins_once_by_a_token(tmp_path: Path) -> None:
 async def test_of_many_that_join_by_one_token_at_once_one_does(tmp_path: Path) -> None:
     async with issuing(tmp_path) as issuer:
         token = (await issuer.admin.make("join")).token
-        joins = [issuer.holder().join(token) for _ in range(JOINS_PER_MINUTE)]
+        joins = [issuer.join(token) for _ in range(JOINS_PER_MINUTE)]
         ended = await asyncio.gather(*joins, return_exceptions=True)
         assert sum(isinstance(end, Welcome) for end in ended) == 1
         assert sum(isinstance(end, DeniedError) for end in ended) == JOINS_PER_MINUTE - 1
@@ -126,20 +151,20 @@ async def test_revoked_foreign_and_other_tokens_do_not_join(tmp_path: Path) -> N
         publish = await issuer.admin.make("publish")
         for token in (revoked.token, publish.token, "f" * 16 + "." + "A" * 43):
             with pytest.raises(DeniedError, match="join token"):
-                await issuer.holder().join(token)
+                await issuer.join(token)
 
 
 async def test_attempts_to_join_are_limited_and_good_ones_do_not_count(tmp_path: Path) -> None:
     async with issuing(tmp_path) as issuer:
         for _ in range(2 * JOINS_PER_MINUTE):
-            await issuer.holder().join((await issuer.admin.make("join")).token)
+            await issuer.join((await issuer.admin.make("join")).token)
         for _ in range(JOINS_PER_MINUTE):
             with pytest.raises(DeniedError):
-                await issuer.holder().join("f" * 16 + "." + "A" * 43)
+                await issuer.join("f" * 16 + "." + "A" * 43)
         with pytest.raises(UnavailableError, match="failed join attempts per minute"):
-            await issuer.holder().join("f" * 16 + "." + "A" * 43)
+            await issuer.join("f" * 16 + "." + "A" * 43)
         good = (await issuer.admin.make("join")).token
-        assert await issuer.holder().join(good), "no right token waits for the wrong ones"
+        assert await issuer.join(good), "no right token waits for the wrong ones"
 
 
 async def test_who_has_a_join_token_is_asked_whatever_others_send_from_there(
@@ -149,12 +174,12 @@ async def test_who_has_a_join_token_is_asked_whatever_others_send_from_there(
     async with issuing(tmp_path) as issuer:
         for _ in range(2 * JOINS_PER_MINUTE):
             with pytest.raises((DeniedError, UnavailableError)):
-                await issuer.holder().join("f" * 16 + "." + "A" * 43)
+                await issuer.join("f" * 16 + "." + "A" * 43)
             async with issuer.session.post(
-                f"http://{issuer.address}/api/v1/join", json={}
+                f"http://{issuer.address}/api/v1/enrolments", json={}
             ) as answer:
                 assert answer.status in (400, 429)
-        assert await issuer.holder().join((await issuer.admin.make("join")).token)
+        assert await issuer.join((await issuer.admin.make("join")).token)
 
 
 async def test_with_an_admin_token_goes_what_was_made_with_it(tmp_path: Path) -> None:
@@ -165,7 +190,7 @@ async def test_with_an_admin_token_goes_what_was_made_with_it(tmp_path: Path) ->
         mine = await issuer.admin.make("read")
         listed = {token.id: token for token in await issuer.admin.tokens()}
         makers = [listed[token.id].made_by for token in (grandchild, child, stolen)]
-        assert makers == [child.id, stolen.id, id_of(issuer.admin._node["Authorization"][7:])]
+        assert makers == [child.id, stolen.id, id_of(issuer.admin._token)]
         assert (await issuer.admin.revoke(stolen.id)).also == (child.id, grandchild.id)
         states = {token.id: token.state for token in await issuer.admin.tokens()}
         assert [states[token.id] for token in (stolen, child, grandchild)] == ["revoked"] * 3
@@ -218,13 +243,13 @@ def test_the_event_streams_of_all_revoked_tokens_end_and_no_others(
 
     async def ended_streams(address: Address, own: str) -> list[bool]:
         async with aiohttp.ClientSession() as session:
-            admin = NodeClient(session, address, None, own)
+            admin = client_of(session, address, own)
             first = await admin.make("admin")
-            second = await NodeClient(session, address, None, first.token).make("admin")
-            third = await NodeClient(session, address, None, second.token).make("read")
+            second = await client_of(session, address, first.token).make("admin")
+            third = await client_of(session, address, second.token).make("read")
             listeners = []
             for made in (first, second, third, await admin.make("read")):
-                events = NodeClient(session, address, None, made.token).events()
+                events = client_of(session, address, made.token).events()
                 await anext(events)
                 listeners.append(asyncio.create_task(listen(events)))
             await admin.revoke(first.id, alone=alone)
@@ -247,7 +272,7 @@ async def test_what_is_answered_does_not_say_which_tokens_there_are(tmp_path: Pa
         said = set()
         for token in (created[:17] + "A" * 43, "f" * 16 + "." + "A" * 43):
             with pytest.raises(DeniedError) as caught:
-                await issuer.holder().join(token)
+                await issuer.join(token)
             said.add(caught.value.message)
         assert len(said) == 1
 
@@ -263,23 +288,23 @@ async def test_a_false_issuer_is_found_out(tmp_path: Path) -> None:
         return web.Response(body=body, content_type="application/json")
 
     async def healthz(_request: web.Request) -> web.Response:
-        return web.Response(headers={REPLAY_NONCE: "0" * 32})
+        return web.Response()
 
-    async def join(request: web.Request) -> web.Response:
+    async def welcome(request: web.Request) -> web.Response:
         seen.append(await request.read())
         greeting = ChallengeRequest(id_of(token), bytes(32))
         false = secrets.token_bytes(32)
-        sealed = encrypt_welcome(false, prove(false, greeting, bytes(56)), Welcome("cd" * 32))
-        body = msgspec.json.encode(JoinAnswer(sealed))
+        sealed = encrypt_welcome(false, prove(false, greeting, bytes(56)), Welcome("", ""))
+        body = msgspec.json.encode(EnrolAnswer(sealed, bytes(64)))
         return web.Response(body=body, content_type="application/json")
 
     app = web.Application()
     app.router.add_get("/healthz", healthz)
     app.router.add_post("/api/v1/join/challenge", challenge)
-    app.router.add_post("/api/v1/join", join)
+    app.router.add_post("/api/v1/enrolments", welcome)
     async with listening(app) as address, aiohttp.ClientSession() as session:
         with pytest.raises(DeniedError, match="did not issue this join token"):
-            await NodeClient(session, address, None).join(token)
+            await join(session, address, token)
     assert len(seen) == 2
     assert not any(b"S" * 43 in body or verifier_of(token) in body for body in seen)
 
@@ -288,29 +313,30 @@ async def test_the_audit_log_tells_of_all_that_and_holds_no_secret(tmp_path: Pat
     async with issuing(tmp_path) as issuer:
         join = await issuer.admin.make("join")
         publish = await issuer.admin.make("publish", "app:*")
-        await issuer.holder().join(join.token)
+        await issuer.join(join.token)
         await issuer.admin.revoke(publish.id)
         with pytest.raises(DeniedError):
             await issuer.holder(publish.token).tokens()
         with pytest.raises(DeniedError):
-            await issuer.holder().join(join.token)
+            await issuer.join(join.token)
         audited = issuer.audited()
         assert [(line["event"], line["role"]) for line in audited] == [
             ("token-made", "admin"),
             ("token-made", "admin"),
             ("join", "none"),
+            ("certificate", "none"),
             ("token-revoked", "admin"),
             ("refused", "none"),
             ("refused", "none"),
         ]
         assert {line["source"] for line in audited} == {"127.0.0.1"}
         kept = (issuer.folder / AUDIT_FILE).read_text() + (issuer.folder / TOKENS_FILE).read_text()
-        for secret in (join.token, publish.token, issuer.admin._node["Authorization"][7:]):
+        for secret in (join.token, publish.token, issuer.admin._token):
             assert secret.partition(".")[2] not in kept
-        assert KEY.text not in kept and KEY.node_token() not in kept
+        assert KEY.text not in kept
 
 
 async def test_a_client_without_a_token_asks_as_nobody(tmp_path: Path) -> None:
     async with issuing(tmp_path) as issuer:
         with pytest.raises(DeniedError, match="valid token"):
-            await issuer.holder().tokens()
+            await NodeClient(issuer.session, issuer.address, tls=Unverified()).tokens()

@@ -2,38 +2,61 @@
 
 from __future__ import annotations
 
-import secrets
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 import aiohttp
 import msgspec
 
-from strew.api.server.gate import Guard
+from strew.api.server.gate import Gate
 from strew.content.reference import Address
 from strew.dashboard import assets
 from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.protocol_number import HEADER, OWN
 from strew.security.access.routes import ROUTES, Route
-from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
-from strew.security.certificates.credentials import load
+from strew.security.certificates.authority import Authority
+from strew.security.certificates.identity import Certified, Enrolment
+from strew.security.certificates.keyring import Keyring
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import member_key
-from strew.settings.settings import Profile
 from strew.store.disk import DiskStore
 from tests.agent.roles import running_node, running_tracker
 from tests.discovery.announce.makers import artifact_id
-from tests.security.certificates.issued import Issuer, utc
+from tests.security.certificates.issued import Issuer
+from tests.support.keyrings import keyring_of
 from tests.support.node_settings import KEY, settings_in
 
 ARTIFACT = artifact_id("something")
 OTHER_KEY = FleetKey(bytes(32))
 
-TRACKERS_OWN = {"announce", "telemetry", "readers", "rows"}
+TRACKERS_OWN = {"announce", "telemetry", "rows"}
 """What a node that is no tracker does not do."""
+
+
+Tls = ssl.SSLContext | Literal[False]
+"""The context with a client's certificate; False for TLS without one."""
+
+
+def certificate_for(token_id: str, scope: str = "", of: Authority | None = None) -> Keyring:
+    """The certificate that an issuer gives for a publish token."""
+    reads, enrolment = tuple(filter(None, scope.split(","))), Enrolment(0, token_id, token_id)
+    certified = Certified(token_id, reads, enrolment=enrolment, publishes=True)
+    return Keyring((of or Authority.of_key(KEY)).in_memory(certified))
+
+
+def path_of(row: Route, artifact: str = ARTIFACT, name: str = "app/1") -> str:
+    """A path of a route that is about this artifact or name."""
+    path = row.path.replace("{id}", artifact).replace("{token}", "0" * 16)
+    path = path.replace("{node}", "0" * 32).replace("{name:.+}/{tag}", name)
+    path = path.replace("{name:.+}", name.partition("/")[0]).replace("{path:.*}", "app.bin")
+    if row.op in ("take", "verify", "import", "priority"):
+        path += f"?name={name.replace('/', ':')}"
+    return path.replace("{url:.+}", "http://127.0.0.1/")
 
 
 @dataclass(frozen=True)
@@ -41,12 +64,9 @@ class Process:
     """A real service on a loopback port."""
 
     address: Address
-    guard: Guard
+    gate: Gate
     session: aiohttp.ClientSession
     is_tracker: bool
-    scheme: str = "http"
-    nonces: list[str] = field(default_factory=list)
-    """What its answers said to sign with."""
 
     def rows(self) -> list[Route]:
         """The routes it has."""
@@ -55,84 +75,46 @@ class Process:
     async def status(
         self,
         row: Route,
-        shown: str | RequestKey,
+        token: str = "",
+        tls: Tls = False,
         method: str | None = None,
-        signed: bytes | None = None,
+        query: dict[str, str] | None = None,
         **headers: str,
     ) -> int:
-        """How it answers to this credential, with an empty object as body; `signed` is the body
-        that was signed, if it is another one."""
-        path = row.path.replace("{id}", ARTIFACT).replace("{token}", "0" * 16)
-        path = (
-            path.replace("{node}", "0" * 32)
-            .replace("{name:.+}/{tag}", "app/1")
-            .replace("{name:.+}", "app")
-            .replace("{path:.*}", "app.bin")
-            .replace("{url:.+}", "http://127.0.0.1/")
-        )
-        if row.op in ("take", "verify", "import", "priority"):
-            path += "?name=app:1"
-        method = method or row.method
+        """How it answers to these credentials, with an empty object as body."""
         body = None if row.method == "GET" else b"{}"
-        if isinstance(shown, RequestKey):
-            over = signed if signed is not None else body or b""
-            headers |= sign(shown, method, path, over, await self.nonce(), secrets.token_bytes(16))
-        elif shown:
-            headers["Authorization"] = f"Bearer {shown}"
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
         headers.setdefault("Content-Type", "application/json")
+        url = f"https://{self.address}{path_of(row)}"
         async with self.session.request(
-            method, f"{self.scheme}://{self.address}{path}", headers=headers, data=body
+            method or row.method, url, params=query, headers=headers, data=body, ssl=tls
         ) as answer:
-            self.nonces[:] = [answer.headers.get(REPLAY_NONCE, "")]
             if answer.status >= 400 and row.op != "readyz":
                 assert answer.content_type == "application/problem+json"
             assert not [name for name in answer.headers if name.startswith("Access-Control")]
             return answer.status
 
-    async def nonce(self) -> str:
-        """What to sign with."""
-        if self.nonces in ([], [""]):
-            async with self.session.get(f"{self.scheme}://{self.address}/healthz") as answer:
-                self.nonces[:] = [answer.headers[REPLAY_NONCE]]
-        return self.nonces[0]
-
 
 @asynccontextmanager
 async def process(
-    folder: Path,
-    *,
-    is_tracker: bool,
-    profile: Profile = "lab",
-    reads: tuple[str, ...] = (),
-    **more: bool,
+    folder: Path, *, is_tracker: bool, hand_made: Issuer | None = None
 ) -> AsyncIterator[Process]:
-    """`reads`: what the certificate of its client can read. `more` are other settings."""
+    """An issuer of the fleet of KEY, or a process with a certificate that is `hand_made`."""
     publisher = Anchor(member_key(OTHER_KEY).public)
     settings = msgspec.structs.replace(
-        settings_in(folder),
-        profile=profile,
-        trust=(publisher,),
-        mirror=("url", "hf", "oci"),
-        **more,
+        settings_in(folder), trust=(publisher,), mirror=("url", "hf", "oci")
     )
-    scheme, connector = "http", None
-    if profile == "strict":
-        issuer = Issuer(folder / "ca")
-        files = issuer.files("it")
+    if hand_made is not None:
+        files = hand_made.files("it")
         settings = msgspec.structs.replace(
             settings, tls_ca=files.ca, tls_cert=files.certificate, tls_key=files.key
         )
-        scheme = "https"
-        asker = load(issuer.files("asker", is_user=True, reads=reads), utc())
-        connector = aiohttp.TCPConnector(ssl=asker.keyring.checking_client)
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)
         role = running_tracker if is_tracker else running_node
-        pages = {**assets.handlers(KEY), **Mirrors(settings).handlers()}
+        pages = {**assets.handlers(keyring_of()), **Mirrors(settings).handlers()}
         agent = await stack.enter_async_context(role(settings, store, KEY, pages=pages))
-        guard = agent.gate.guard
-        session = await stack.enter_async_context(
-            aiohttp.ClientSession(connector=connector, headers={HEADER: OWN.text})
-        )
-        yield Process(Address(*agent.address), guard, session, is_tracker, scheme)
+        session = await stack.enter_async_context(aiohttp.ClientSession(headers={HEADER: OWN.text}))
+        yield Process(Address(*agent.address), agent.gate, session, is_tracker)

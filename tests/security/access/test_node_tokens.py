@@ -1,11 +1,11 @@
-"""A tracker's read token with a scope works at its nodes, also while the tracker is away."""
+"""A tracker's read token works at its nodes, also while the tracker is away."""
 
 import asyncio
+import base64
 import stat
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import TypeVar
 
 import aiohttp
@@ -14,20 +14,19 @@ import pytest
 
 from strew.agent.fleet.known_tokens import READERS_FILE, Saved
 from strew.api.client.client import NodeClient
-from strew.api.client.connection import ClientTls
+from strew.api.client.negotiating import Negotiator
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, parse_name
 from strew.errors import DeniedError
-from strew.fleet_key import FleetKey, Role
-from strew.security.access.node_tokens import DOWNLOADING, derive, salt_of
-from strew.security.access.routes import ROUTES, Pass
-from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
-from strew.security.access.tokens import id_of, verifier_of
+from strew.security.access.node_tokens import TOKEN_SALT, node_form
+from strew.security.access.routes import READ, ROUTES, Pass
+from strew.security.access.tokens import id_of, pin_of
 from strew.security.certificates.credentials import load
+from strew.security.certificates.keyring import Keyring
 from strew.security.vault import ADMIN_FILE
 from tests.end_to_end.trackers.pairs import KINDS, start
 from tests.security.certificates.issued import utc
-from tests.support.machines import Fleet, Machine
+from tests.support.machines import Api, Fleet, Machine
 from tests.support.processes import until
 from tests.support.strict import Strict, shown
 from tests.support.trees import make_file
@@ -54,12 +53,13 @@ def ask(
     node: Machine,
     token: str,
     question: Callable[[NodeClient], Awaitable[T]],
-    tls: ClientTls | None = None,
+    keyring: Keyring | None = None,
 ) -> T:
     async def asked() -> T:
         async with aiohttp.ClientSession() as session:
             address = Address("127.0.0.1", node.port)
-            return await question(NodeClient(session, address, None, token, tls=tls))
+            tls = Negotiator(keyring or Keyring(pin=pin_of(token)))
+            return await question(NodeClient(session, address, token, tls=tls))
 
     return asyncio.run(asked())
 
@@ -70,47 +70,46 @@ async def download(client: NodeClient) -> bytes:
     assert [name.reference for name in await client.names()] == ["app:1"]
     assert (await client.node()).id and (await client.swarm(artifact)).nodes
     manifest = Manifest.parse(await client.held_manifest(artifact))
-    token = (await client.artifact(artifact)).files_token
-    return b"".join((await client.chunks(manifest, range(manifest.chunk_count), token)).values())
+    return b"".join((await client.chunks(manifest, range(manifest.chunk_count))).values())
 
 
-async def headers_sent(client: NodeClient) -> list[str]:
-    timeout, path = aiohttp.ClientTimeout(), "/api/v1/names"
-    async with client._answer("GET", path, client._node, None, timeout, "application/json") as got:
-        return list(got.request_info.headers)
-
-
-def works(node: Machine, token: str, tls: ClientTls | None = None) -> bool:
+def works(node: Machine, token: str, keyring: Keyring | None = None) -> bool:
     try:
-        ask(node, token, NodeClient.names, tls)
+        ask(node, token, NodeClient.names, keyring)
     except DeniedError:
         return False
     return True
 
 
-async def get(port: int, path: str, shown: str | RequestKey) -> tuple[int, bytes]:
-    """Ask with a bearer token, or sign with exactly this key."""
-    async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
-        headers = {"Authorization": f"Bearer {shown}"}
-        if isinstance(shown, RequestKey):
-            async with session.get("/healthz") as answer:
-                headers = sign(shown, "GET", path, b"", answer.headers[REPLAY_NONCE], bytes(16))
-        async with session.get(path, headers=headers) as answer:
-            return answer.status, await answer.read()
+def get(machine: Machine, path: str, token: str) -> tuple[int, bytes, str]:
+    """Ask as curl does. Returns the status, the body, and the salt that the answer names."""
+
+    async def asked() -> tuple[int, bytes, str]:
+        url, headers = f"https://{machine.at}{path}", {"Authorization": f"Bearer {token}"}
+        async with aiohttp.request("GET", url, headers=headers, ssl=False) as answer:
+            body = await answer.read() if answer.content_type != "text/event-stream" else b""
+            return answer.status, body, answer.headers.get(TOKEN_SALT, "")
+
+    return asyncio.run(asked())
+
+
+def status(machine: Machine, token: str) -> int:
+    return get(machine, "/api/v1/names", token)[0]
 
 
 @pytest.mark.slow
+@pytest.mark.guard("A read token works at nodes")
 def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at], follow="app:*")
         file = make_file(tmp_path / "1/app", 300_000)
         node.has(file, fleet.publish(file, "app:1", tracker), within_s=90)
-        assert not (node.data / READERS_FILE).exists()
         tokens = [new_token(fleet, tracker) for _ in range(12)]  # more than a burst of announces
         time.sleep(SOON_S)
         tracker.kill()
         assert ask(node, tokens[-1], download) == file.read_bytes()
+        assert status(node, tokens[-1]) == 200
         time.sleep(600)
         node.kill()
         node.start()
@@ -119,8 +118,8 @@ def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A read token at a node only downloads")
-def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) -> None:
+@pytest.mark.guard("A read token works at nodes")
+def test_it_only_reads_and_discloses_no_other_name(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", "--layout", "releases", by=[tracker.at], follow="secret:*")
@@ -132,83 +131,65 @@ def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) ->
         token = new_token(fleet, tracker)
         until(lambda: node.names("app:1") and works(node, token), "the name and the token")
         envelope = f"/api/v1/artifacts/{both}/envelope"  # a node asks for it after a random delay
-        until(lambda: asyncio.run(get(node.port, envelope, token))[0] == 200, "the signatures")
+        until(lambda: get(node, envelope, token)[0] == 200, "the signatures")
         for row in ROUTES:
             if row.method != "GET" or row.admits in (Pass.OPEN, Pass.MIRROR):
                 continue
             for artifact, name in ((both, "app/1"), (hidden, "secret/1")):
                 path = row.path.replace("{id}", artifact).replace("{name:.+}/{tag}", name)
-                path = path.replace("{name:.+}", "app").replace("{node}", "0" * 32)
-                status, body = asyncio.run(get(node.port, path.replace("{path:.*}", "a"), token))
-                is_hidden = artifact == hidden and path != row.path
-                assert status == (200 if row.op in DOWNLOADING and not is_hidden else 403), path
+                path = path.replace("{name:.+}", name[:-2]).replace("{node}", "0" * 32)
+                code, body, _ = get(node, path.replace("{path:.*}", "a"), token)
+                is_hidden = artifact == hidden and ("{id}" in row.path or "{name" in row.path)
+                is_read = row.admits in (READ, Pass.FILES) and not is_hidden
+                assert (code == 403) is not is_read and code != 401, path
                 assert is_hidden or not (b"secret" in body or hidden.encode() in body), body
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A read token at a node only downloads")
+@pytest.mark.guard("A read token works at nodes")
 def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at])
         others = [
             token_command(fleet, tracker, "new", "--role", *words)
-            for words in (("read",), ("admin",), ("join",), ("publish", "--scope", "app:*"))
+            for words in (("admin",), ("join",), ("publish", "--scope", "app:*"))
         ]
-        token, own = new_token(fleet, tracker), new_token(fleet, node)
+        token, looks = (
+            new_token(fleet, tracker),
+            token_command(fleet, tracker, "new", "--role", "read"),
+        )
         time.sleep(SOON_S)
-        assert works(node, token) and works(node, own)
-        for wrong in (*others, token[:17] + own[17:]):
-            assert not works(node, wrong)
-            assert asyncio.run(get(node.port, "/api/v1/names", wrong))[0] == 401
+        assert works(node, token) and works(node, looks)
+        assert get(node, "/metrics", looks)[0] == 200
+        assert get(node, f"/files/blake3:{'0' * 64}/app", looks)[0] == 403
+        salt = get(node, "/healthz", "")[2]
+        for wrong in (*others, token[:17] + looks[17:]):
+            assert status(node, wrong) == status(node, node_form(wrong, salt)) == 401
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A read token at a node only downloads")
-def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
+@pytest.mark.guard("A read token works at nodes")
+def test_a_node_learns_nothing_that_works_at_a_tracker_or_after_its_eviction(
     tmp_path: Path,
 ) -> None:
-    with Fleet(tmp_path, empty=True) as fleet:
-        tracker = fleet.tracker("serve")
-        node = fleet.member("node", by=[tracker.at])
-        token = new_token(fleet, tracker)
+    with Fleet(tmp_path) as fleet:
+        node, evicted = fleet.node("node"), fleet.node("evicted")
+        token = fleet.token("read", "--scope", "app:*")
         time.sleep(SOON_S)
-        saved = msgspec.json.decode((node.data / READERS_FILE).read_bytes(), type=Saved)
-        (record,) = saved.lists[tracker.at].tokens
-        assert record.verifier == derive(verifier_of(token), salt_of(fleet.key))
-        learned = RequestKey(record.id, record.verifier)
-        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 200
-        assert asyncio.run(get(tracker.port, "/api/v1/names", learned))[0] == 401
-
-        assert node.running.stop() == tracker.running.stop() == 0
-        fleet.env["STREW_FLEET_KEY"] = FleetKey(bytes(32)).text
-        node.start()
-        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 401
-        tracker.start()
-        until(lambda: works(node, token), "the list for the new key")
-        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 401
-
-
-@pytest.mark.guard("A read token at a node only downloads")
-def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
-    async def raw_list(fleet: Fleet, at: str) -> bytes:
-        key = RequestKey.from_fleet_key(fleet.key, Role.NODE)
-        async with aiohttp.ClientSession(f"http://{at}") as session:
-            async with session.get("/healthz") as answer:
-                nonce = answer.headers[REPLAY_NONCE]
-            headers = sign(key, "POST", "/api/v1/readers", b"", nonce, bytes(16))
-            async with session.post("/api/v1/readers", headers=headers, data=b"") as answer:
-                assert answer.status == 200
-                return await answer.read()
-
-    with Fleet(tmp_path, empty=True) as fleet:
-        tracker = fleet.tracker("serve")
-        token = new_token(fleet, tracker)
-        assert id_of(token).encode() not in asyncio.run(raw_list(fleet, tracker.at))
+        saved = msgspec.json.decode((evicted.data / READERS_FILE).read_bytes(), type=Saved)
+        (record,) = saved.lists[fleet.at].tokens
+        learned = f"{record.id}.{base64.urlsafe_b64encode(record.verifier)[:43].decode()}"
+        assert status(node, learned) == 200
+        with pytest.raises(OSError, match="401"):
+            Api(int(fleet.at.rpartition(":")[2]), fleet.api.tls, learned).json("names")
+        fleet.result("evict", evicted.node()["id"])
+        until(lambda: status(node, learned) == 401, "the new salt", 20)
+        assert works(node, token)
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A read token at a node only downloads")
+@pytest.mark.guard("A read token works at nodes")
 def test_a_token_ends_at_nodes_and_at_one_that_was_away(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         tracker = fleet.tracker("serve")
@@ -247,13 +228,13 @@ def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
         tracker = fleet.tracker("serve")
         node = fleet.member("node", by=[tracker.at])
         time.sleep(100)
-        assert requests() == 0
+        before = requests()
         token = new_token(fleet, tracker)
         token_command(fleet, tracker, "new", "--role", "publish")
         time.sleep(100)
         assert works(node, token) and works(tracker, token)
         time.sleep(100)
-        assert requests() == 1
+        assert requests() == before + 1
 
 
 @pytest.mark.slow
@@ -276,7 +257,7 @@ def test_with_several_trackers(kind: str, request: pytest.FixtureRequest, tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A read token at a node only downloads")
+@pytest.mark.guard("A read token works at nodes")
 def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
     folder = tmp_path / "fleet"
     folder.mkdir()
@@ -293,12 +274,11 @@ def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
         fleet.serve.kill()
         assert b"secret" not in (node.data / READERS_FILE).read_bytes()
 
-        def certified(*reads: str) -> ClientTls:
+        def certified(*reads: str) -> Keyring:
             files = fleet.issuer.files("reader", is_user=True, reads=reads)
-            return SimpleNamespace(context=load(files, utc()).keyring.client)
+            return load(files, utc()).keyring
 
         assert ask(node, token, download, certified()) == file.read_bytes()
-        assert "Authorization" not in ask(node, token, headers_sent, certified())
         assert works(node, wide, certified()) and not works(node, other, certified())
         with pytest.raises(DeniedError, match="does not include app:1"):
             ask(node, token, download, certified("web:*"))

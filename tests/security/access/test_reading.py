@@ -17,6 +17,7 @@ from strew.security.access.reading import RULES, Limit
 from strew.security.access.routes import ROUTES, Pass
 from tests.discovery.announce.makers import artifact_id
 from tests.support.machines import ANSWER_WITHIN_S, Fleet
+from tests.support.processes import until
 from tests.support.trees import make_file
 
 SECRET = "secret"
@@ -33,11 +34,11 @@ class Answer(NamedTuple):
 
 
 class Limited:
-    """A fleet that has `app:1`, `secret:1`, and `app:both`, which is also `secret:both`. `token` is
-    one to read `app:*`, at each process."""
+    """A fleet that has `app:1`, `secret:1`, and `app:both`, which is also `secret:both`. `token`
+    has the scope `app:*`, and works at each process."""
 
     def __init__(self, fleet: Fleet) -> None:
-        self.fleet = fleet
+        self.fleet, self.publisher = fleet, fleet.token("publish")
         node = fleet.node("one", "--follow", "secret:*")
         fleet.knows("one")
         self.ids: dict[str, ArtifactId] = {}
@@ -47,18 +48,16 @@ class Limited:
         self.name("app/both", self.ids["secret:both"])
         for artifact in self.ids.values():
             node.done(artifact, within_s=90)
-        made = ("token", "new", "--role", "read", "--scope", "app:*")
-        self.token = {
-            "serve": fleet.result(*made)["token"],
-            "node": fleet.result(*made, "--at", f"127.0.0.1:{node.port}", "--data", str(node.data))[
-                "token"
-            ],
-        }
+        reader = fleet.token("read", "--scope", "app:*")
+        self.token = {"serve": reader, "node": reader}
+        self.token["publisher"] = fleet.token("publish", "--scope", "app:*")
         self.port = {"serve": int(fleet.at.rpartition(":")[2]), "node": node.port}
+        self.port["publisher"] = self.port["serve"]
+        until(lambda: self.ask("node", "/api/v1/names").status == 200, "the token at the node")
 
     def name(self, name: str, artifact: ArtifactId) -> None:
         """Give an artifact another name."""
-        headers = {"Authorization": f"Bearer {self.fleet.key.publish_token()}"}
+        headers = {"Authorization": f"Bearer {self.publisher}"}
         url, data = (
             f"http://{self.fleet.at}/api/v1/names/{name}",
             json.dumps({"artifact": artifact}),
@@ -115,8 +114,8 @@ def paths(limited: Limited) -> Iterator[tuple[str, str, bool]]:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
-@pytest.mark.parametrize("process", ["serve", "node"])
+@pytest.mark.guard("A scope limits reading")
+@pytest.mark.parametrize("process", ["serve", "node", "publisher"])
 def test_no_route_tells_of_another_name(limited: Limited, process: str) -> None:
     for op, path, is_hidden in paths(limited):
         answer = limited.ask(process, path)
@@ -130,8 +129,8 @@ def test_no_route_tells_of_another_name(limited: Limited, process: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
-@pytest.mark.parametrize("process", ["serve", "node"])
+@pytest.mark.guard("A scope limits reading")
+@pytest.mark.parametrize("process", ["serve", "node", "publisher"])
 def test_a_filter_by_name_finds_only_what_it_can_read(limited: Limited, process: str) -> None:
     names = limited.json(process, "names?name=app:*")
     assert {record["reference"].partition(":")[0] for record in names} == {"app"}
@@ -142,7 +141,7 @@ def test_a_filter_by_name_finds_only_what_it_can_read(limited: Limited, process:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("process", ["serve", "node"])
+@pytest.mark.parametrize("process", ["serve", "node", "publisher"])
 def test_what_it_can_read_is_whole(limited: Limited, process: str) -> None:
     assert [row["reference"] for row in limited.json(process, "names")] == ["app:1", "app:both"]
     artifacts = {row["artifact"]: row["references"] for row in limited.json(process, "artifacts")}
@@ -161,7 +160,7 @@ def test_what_it_can_read_is_whole(limited: Limited, process: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
+@pytest.mark.guard("A scope limits reading")
 def test_it_opens_the_files_of_its_names_and_no_token_without_a_scope_does(
     limited: Limited,
 ) -> None:
@@ -170,11 +169,11 @@ def test_it_opens_the_files_of_its_names_and_no_token_without_a_scope_does(
     assert limited.ask("serve", file) == Answer(200, content)
     hidden = f"/files/{limited.ids['secret:1']}/secret.bin"
     assert limited.ask("serve", hidden).status == 403
-    assert limited.ask("serve", file, limited.fleet.key.viewer_token()).status == 403
+    assert limited.ask("serve", file, limited.fleet.token("read")).status == 403
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
+@pytest.mark.guard("A scope limits reading")
 def test_events_are_only_those_of_its_names(limited: Limited) -> None:
     headers = {"Authorization": f"Bearer {limited.token['serve']}"}
     url = f"http://{limited.fleet.at}/api/v1/events?kinds=publication,swarm"
@@ -190,7 +189,7 @@ def test_events_are_only_those_of_its_names(limited: Limited) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
+@pytest.mark.guard("A scope limits reading")
 def test_it_can_change_nothing(limited: Limited) -> None:
     for row in ROUTES:
         if not isinstance(row.admits, Pass) and row.method == "POST":
@@ -199,7 +198,7 @@ def test_it_can_change_nothing(limited: Limited) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
+@pytest.mark.guard("A scope limits reading")
 def test_a_hidden_artifact_and_an_unknown_one_are_refused_alike(limited: Limited) -> None:
     def detail(artifact: str) -> str:
         answer = limited.ask("serve", f"/api/v1/artifacts/{artifact}")
@@ -210,7 +209,7 @@ def test_a_hidden_artifact_and_an_unknown_one_are_refused_alike(limited: Limited
 
 def test_every_route_for_a_role_has_a_rule_or_is_refused() -> None:
     signed_in = {row.op for row in ROUTES if not isinstance(row.admits, Pass)}
-    assert RULES.keys() - signed_in == {"files"}
+    assert RULES.keys() - signed_in == {"files", "address-token"}
     assert signed_in - RULES.keys() == {
         "gossip",
         "reading",

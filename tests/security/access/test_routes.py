@@ -3,243 +3,277 @@
 from __future__ import annotations
 
 import random
-import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import aiohttp
 import pytest
+from aiohttp import web
 from aiohttp.compression_utils import ZLibDecompressor
+from prometheus_client import CollectorRegistry
 
 from strew.api.server import gate
-from strew.api.server.gate import Guard
+from strew.api.server.gate import Gate, Guard, RequestMetrics
 from strew.fleet_key import Role
 from strew.security import vault as vaults
-from strew.security.access.links import link_token, session_token
-from strew.security.access.routes import ADMIN, NODE, PUBLISH, READ, ROUTES, Pass, Route
-from strew.security.access.signing import RequestKey
-from strew.security.access.tokens import DAY_S, is_token
-from strew.settings.settings import Profile
-from tests.discovery.announce.makers import artifact_id
-from tests.security.access.services import ARTIFACT, OTHER_KEY, process
-from tests.support.node_settings import KEY
+from strew.security.access.links import BY_TOKEN, SESSION, make_link
+from strew.security.access.routes import (
+    ADMIN,
+    GUEST,
+    NODE,
+    PLAIN,
+    PUBLISH,
+    READ,
+    ROUTES,
+    Pass,
+    Route,
+    route_of,
+)
+from strew.security.access.tokens import DAY_S, id_of
+from strew.security.certificates.authority import Authority
+from strew.security.certificates.identity import TRACKER_HOST, Certified
+from strew.security.certificates.keyring import Keyring
+from tests.discovery.announce.makers import artifact_id, peer_id
+from tests.security.access.services import ARTIFACT, Tls, certificate_for, path_of, process
+from tests.security.certificates.issued import Issuer
+from tests.support.keyrings import KEY, keyring_of
+from tests.tracker.served import listening, tracker_keyring
 
 REFUSED = (401, 403)
 """What a wrong credential is answered; anything else came from behind the gate."""
 
-FILES = "of these files"
+MACHINE = (READ, GUEST, NODE)
 
 
 @dataclass(frozen=True)
 class Credential:
-    """A bearer token, or a key to sign with, and the role it stands for: None if it stands for
-    nothing. `names`: whether it may publish as `app:1`. `is_known`: whether it stands for
-    something, though not here. `reads`: whether it may read all names; else none of `app:1`."""
+    """A bearer token, a certificate, the token of an address or several of them, and their `roles`:
+    None if they stand for nothing. The artifact in the requests has no name."""
 
     name: str
-    shown: str | RequestKey
-    role: Role | None
-    names: bool = True
-    is_known: bool = False
-    reads: bool = True
+    roles: tuple[Role, ...] | None
+    token: str = ""
+    tls: Tls = False
+    scope: str = ""
+    downloads: bool = False
+    address: str = ""
 
 
-def credentials(
-    guard: Guard, monkeypatch: pytest.MonkeyPatch, *, strict: bool
-) -> Iterator[Credential]:
-    """Every kind there is, right and wrong: bearer tokens, then keys to sign with."""
-    vault = guard.vault
+def tokens(the_gate: Gate, monkeypatch: pytest.MonkeyPatch) -> Iterator[Credential]:
+    """Every kind there is, right and wrong."""
+    vault, keyring = the_gate.guard.vault, the_gate._credentials._keyring
     assert vault is not None
     made = {role: vault.make(role)[1] for role in ("read", "publish", "admin", "join")}
-    yield Credential("none", "", None)
-    yield Credential("garbage", "x" * 60, None)
-    yield Credential("long", "x" * 4000, None)
-    yield Credential("of another fleet, to read", OTHER_KEY.viewer_token(), None)
-    yield Credential("of another fleet's node", OTHER_KEY.node_token(), None)
-    yield Credential("of another fleet, to publish", OTHER_KEY.publish_token(), None)
-    yield Credential("the fleet's, to read", KEY.viewer_token(), Role.READ)
-    yield Credential("the fleet's, of a node", KEY.node_token(), Role.NODE)
-    now_s = time.time()
-    yield Credential("of a tab", session_token(KEY, now_s), Role.READ)
-    yield Credential("of a tab that was open for too long", session_token(KEY, 0.0), None)
-    yield Credential("of a tab that is open for ever", f"s.{'9' * 5000}.", None)
-    yield Credential("of a tab of another fleet", session_token(OTHER_KEY, now_s), None)
-    yield Credential("of a printed address", link_token(KEY, now_s), None)
-    publishes = None if strict else Role.PUBLISH
-    yield Credential("the fleet's, to publish", KEY.publish_token(), publishes, is_known=True)
-    yield Credential(FILES, KEY.read_token(ARTIFACT), None)
-    yield Credential("of other files", KEY.read_token(artifact_id("else")), None)
-    yield Credential("to read", made["read"], Role.READ)
-    _, text = vault.make("read", scope="other:*,another:1")
-    yield Credential("to read something else", text, Role.READ, reads=False)
-    yield Credential("to publish", made["publish"], Role.PUBLISH)
-    yield Credential("to publish that", vault.make("publish", scope="app:*")[1], Role.PUBLISH)
-    _, text = vault.make("publish", scope="other:*")
-    yield Credential("to publish something else", text, Role.PUBLISH, names=False)
-    yield Credential("to make tokens", made["admin"], Role.ADMIN)
-    yield Credential("to join, shown as a bearer", made["join"], None)
-    yield Credential("another's secret", made["read"][:17] + made["admin"][17:], None)
+    yield Credential("garbage", None, "x" * 60)
+    yield Credential("long", None, "x" * 4000)
+    yield Credential("of a tab", (READ,), the_gate.dashboard_token(SESSION))
+    admin = id_of(made["admin"])
+    yield Credential("of a tab that was open too long", None, make_link(keyring, SESSION, admin, 1))
+    yield Credential("of a tab that is open for ever", None, f"s.{admin}.{'9' * 5000}.")
+    yield Credential(
+        "of a tab at another process", None, make_link(keyring_of(), SESSION, admin, 0)
+    )
+    yield Credential("of a printed address", None, the_gate.dashboard_token())
+    for_files = make_link(keyring, BY_TOKEN, id_of(made["publish"]), 0, ARTIFACT.encode())
+    yield Credential("of files, shown as a bearer", None, for_files)
+    yield Credential("to read", (READ,), made["read"])
+    yield Credential("to publish", (READ, PUBLISH), made["publish"], downloads=True)
+    for scope in ("app:*", "other:*,another:1"):
+        for role, roles in (("read", (READ,)), ("publish", (READ, PUBLISH))):
+            text = vault.make(role, scope=scope)[1]
+            yield Credential(f"to {role} {scope}", roles, text, scope=scope, downloads=True)
+    yield Credential("to make tokens", (READ, ADMIN), made["admin"])
+    yield Credential("to join, shown as a bearer", None, made["join"])
+    yield Credential("another's secret", None, made["read"][:17] + made["admin"][17:])
     revoked, text = vault.make("admin")
     vault.revoke(revoked.id)
-    yield Credential("revoked", text, None)
-    _, text = vault.make("admin", life_s=DAY_S)
-    yield Credential("in time", text, Role.ADMIN)
+    yield Credential("revoked", None, text)
+    yield Credential("of its tab", None, make_link(keyring, SESSION, revoked.id, 0))
     past = vaults.Vault(Path(str(vault._folder)), clock=lambda: vault.now() - 2 * DAY_S)
     _, text = past.make("publish", life_s=DAY_S)
     monkeypatch.setattr(vault, "_tokens", past._tokens)
-    yield Credential("expired", text, None)
+    yield Credential("expired", None, text)
 
 
-KEYS = {
-    token: RequestKey.from_fleet_key(fleet, role)
-    for fleet in (KEY, OTHER_KEY)
-    for role, token in (
-        (Role.READ, fleet.viewer_token()),
-        (Role.NODE, fleet.node_token()),
-        (Role.PUBLISH, fleet.publish_token()),
-    )
-}
+def without_tokens(the_gate: Gate) -> Iterator[Credential]:
+    """The certificates of a fleet's own authority, and addresses."""
+    vault, keyring = the_gate.guard.vault, the_gate._credentials._keyring
+    assert vault is not None
+
+    def shown(name: str, roles: tuple[Role, ...] | None, own: Keyring, scope: str = ""):
+        return Credential(name, roles, tls=own.client, scope=scope, downloads=True)
+
+    yield Credential("none", None)
+    yield shown("machine", MACHINE, keyring_of(peer_id(1)))
+    yield shown("issuer", (*MACHINE, PUBLISH), keyring_of(peer_id(2), is_issuer=True))
+    yield shown("of the fleet key", (*MACHINE, PUBLISH), keyring_of())
+    for scope in ("", "app:*", "other:*"):
+        record = vault.make("publish", scope=scope)[0]
+        own = certificate_for(record.id, scope)
+        yield shown(f"of a token for {scope}", (READ, GUEST, PUBLISH), own, scope)
+    revoked = vault.revoke(vault.make("publish")[0].id)
+    yield shown("of a revoked token", None, certificate_for(revoked.id))
+    yield shown("of an unknown token", None, certificate_for("8" * 16))
+    for name, maker, artifact in (
+        ("of these files", record.id, ARTIFACT),
+        ("of other files", record.id, artifact_id("else")),
+        ("of a revoked token's files", revoked.id, ARTIFACT),
+    ):
+        address = make_link(keyring, BY_TOKEN, maker, 0, artifact.encode())
+        yield Credential(name, None, address=address, downloads=name == "of these files")
 
 
-def signing(shown: list[Credential]) -> Iterator[Credential]:
-    """The keys to sign with that belong to these tokens."""
-    for kind in shown:
-        text = str(kind.shown)
-        key = RequestKey.from_token(text) if is_token(text) else KEYS.get(text)
-        if key is not None:
-            yield replace(kind, name=f"signed, {kind.name}", shown=key)
-
-
-def refusal(row: Route, credential: Credential, *, signed_only: bool = False) -> int | None:
+def refusal(
+    row: Route, credential: Credential, certificate: Credential | None = None
+) -> int | None:
     """What the table says, told in other words than the gate's: the status of a refusal, None if it
-    is to pass."""
-    wrong = 403 if credential.role is not None or credential.is_known else 401
+    is to pass. `certificate` is shown besides a token."""
     if row.admits in (Pass.OPEN, Pass.JOIN, Pass.MIRROR):
         return None
-    if row.admits is Pass.FILES:
-        return None if credential.name == FILES or credential.role is Role.NODE else wrong
-    assert isinstance(row.admits, frozenset)
-    if credential.role is None or credential.role not in row.admits:
-        return wrong
-    if signed_only and isinstance(credential.shown, str) and row.admits != READ:
+    if certificate is not None and row.admits in (GUEST, NODE):
+        credential = certificate
+    if credential.address and credential.downloads and row.op == "files":
+        return None
+    if credential.roles is None:
+        return 401
+    if not (credential.downloads if row.admits is Pass.FILES else row.admits in credential.roles):
         return 403
-    if not credential.reads and ("{id}" in row.path or "{name:" in row.path):
-        return None if row.op == "transfer" else 403
-    return 403 if row.scoped and not credential.names else None
+    for scope in filter(None, (credential.scope, certificate and certificate.scope)):
+        if row.op in ("gossip", "reading", "import-model", "rows"):
+            return 403
+        if "{id}" in row.path and row.op not in ("upload", "take"):
+            return 403
+        if "other" in scope and (row.scoped or "{name:" in row.path):
+            return 403
+    return None
 
 
 @pytest.mark.slow
 @pytest.mark.guard("Access is denied by default")
-@pytest.mark.parametrize(
-    ("is_tracker", "profile", "settings"),
-    [
-        pytest.param(True, "lab", {}, id="serve-lab"),
-        pytest.param(True, "lab", {"publish_token": True}, id="serve-publish-token"),
-        pytest.param(True, "lab", {"signed_requests": True}, id="serve-signed-requests"),
-        pytest.param(True, "strict", {}, id="serve-strict"),
-        pytest.param(False, "lab", {}, id="node-lab"),
-        pytest.param(False, "strict", {}, id="node-strict"),
-        *(  # a node has the same gate
-            pytest.param(False, "lab", {key: True}, id=f"node-{key}", marks=pytest.mark.slow)
-            for key in ("publish_token", "signed_requests")
-        ),
-    ],
-)
+@pytest.mark.guard("A machine cannot publish")
+@pytest.mark.parametrize("is_tracker", [True, False], ids=["serve", "node"])
 async def test_every_route_admits_whom_its_row_names_and_nobody_else(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    is_tracker: bool,
-    profile: Profile,
-    settings: dict[str, bool],
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_tracker: bool
 ) -> None:
     """In any order, as one answer must not depend on the one before; and HEAD as GET."""
     monkeypatch.setattr(gate, "STRANGER_BURST", 10_000)
     rng = random.Random(7)
-    async with process(tmp_path, is_tracker=is_tracker, profile=profile, **settings) as server:
-        strict = profile == "strict" or "publish_token" in settings
-        kinds = list(credentials(server.guard, monkeypatch, strict=strict))
-        kinds += signing(kinds)
-        assert len({kind.shown for kind in kinds}) == len(kinds)
+    async with process(tmp_path, is_tracker=is_tracker) as server:
+        kinds = [*without_tokens(server.gate), *tokens(server.gate, monkeypatch)]
         requests = [(row, kind) for row in server.rows() for kind in kinds]
         rng.shuffle(requests)
         for row, kind in requests:
             method = rng.choice(("GET", "HEAD")) if row.method == "GET" else row.method
-            status = await server.status(row, kind.shown, method)
-            if row.op == "join":
-                assert status in (400, 429), "only what is proved matters, and tries count"
-            else:
-                refused_with = status if status in REFUSED else None
-                expected = refusal(row, kind, signed_only="signed_requests" in settings)
-                assert refused_with == expected, (method, row.op, kind.name, status)
+            query = {"token": kind.address} if kind.address else None
+            status = await server.status(row, kind.token, kind.tls, method, query)
+            refused_with = status if status in REFUSED else None
+            assert refused_with == refusal(row, kind), (method, row.op, kind.name, status)
 
 
 @pytest.mark.slow
-@pytest.mark.guard("security hole")
-async def test_a_certificate_limits_what_any_token_reads(tmp_path: Path) -> None:
-    """What has no name counts as the caller's own: it may be about to be published."""
-    token = KEY.node_token()
-    async with process(tmp_path, is_tracker=True, profile="strict", reads=("other:*",)) as server:
+@pytest.mark.guard("A scope limits reading")
+@pytest.mark.parametrize("scope", ["", "other:*"])
+async def test_a_hand_made_certificate_limits_any_token_and_does_not_publish(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scope: str
+) -> None:
+    monkeypatch.setattr(gate, "STRANGER_BURST", 10_000)
+    issuer = Issuer(tmp_path / "ca")
+    reads = (scope,) if scope else ()
+    tls = issuer.credentials("asker", is_user=True, reads=reads).keyring.client
+    user = Credential("user", (READ, GUEST), tls=tls, scope=scope, downloads=True)
+    like_an_issuer = issuer.credentials("machine", TRACKER_HOST).keyring.client
+    machine = replace(user, roles=MACHINE, tls=like_an_issuer, scope="")
+    async with process(tmp_path / "data", is_tracker=True, hand_made=issuer) as server:
+        kinds = [kind for kind in tokens(server.gate, monkeypatch) if kind.name.startswith("to ")]
         for row in server.rows():
-            if isinstance(row.admits, Pass) and row.admits is not Pass.FILES:
-                continue
-            about = "{id}" in row.path or "{name:" in row.path
-            limited = about and row.op not in ("transfer", "upload", "take")
-            is_open = row.admits is Pass.FILES or Role.NODE in row.admits
-            is_refused = row.op in ("gossip", "reading", "import-model", "rows")
-            expected = limited or not is_open or is_refused
-            assert (await server.status(row, token) == 403) is expected, row.op
+            for kind in (user, machine, *kinds):
+                status = await server.status(row, kind.token, kind.tls or tls)
+                expected = refusal(row, kind, user if kind.token else None)
+                assert (status if status in REFUSED else None) == expected, (row.op, kind.name)
 
 
-async def test_no_handler_takes_another_body_than_the_signed_one(tmp_path: Path) -> None:
-    keys = {
-        NODE: RequestKey.from_fleet_key(KEY, Role.NODE),
-        PUBLISH: RequestKey.from_fleet_key(KEY, Role.PUBLISH),
-    }
-    async with process(tmp_path, is_tracker=True) as server:
-        assert server.guard.vault is not None
-        keys[ADMIN] = RequestKey.from_token(server.guard.vault.make("admin")[1])
-        for row in server.rows():
-            if row.method in ("POST", "PUT") and row.signed:
-                assert isinstance(row.admits, frozenset)
-                assert await server.status(row, keys[row.admits]) not in REFUSED, row.op
-                assert await server.status(row, keys[row.admits], signed=b"other") == 401, row.op
+def answering(the_gate: Gate) -> web.Application:
+    """An application in which every route answers whoever passes the gate."""
+
+    async def answer(_request: web.Request) -> web.Response:
+        return web.Response()
+
+    app = web.Application(middlewares=[the_gate.strangers])
+    app.add_routes(the_gate.routes({row.op: answer for row in ROUTES}))
+    return app
 
 
-async def test_the_token_of_an_artifacts_files_opens_nothing_else(tmp_path: Path) -> None:
-    token = KEY.read_token(ARTIFACT)
-    async with process(tmp_path, is_tracker=True) as server:
-        for row in server.rows():
-            is_open = isinstance(row.admits, Pass)
-            assert (await server.status(row, token) not in REFUSED) is is_open, row.op
+@pytest.mark.guard("Nothing secret travels in clear")
+@pytest.mark.parametrize("remote_end", ["source", "destination", "none"])
+async def test_plain_http_is_for_loopback_health_the_authority_and_mirrors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remote_end: str
+) -> None:
+    ends = {"source": "127.0.0.1", "destination": "127.0.0.2"}
+    monkeypatch.setattr(gate, "is_loopback", lambda host: host != ends.get(remote_end))
+    vault = vaults.Vault(tmp_path)
+    the_gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()), Guard(vault=vault))
+    headers = {"Authorization": f"Bearer {vault.make('publish')[1]}"}
+    connector = aiohttp.TCPConnector(local_addr=(ends["source"], 0))
+    async with (
+        listening(answering(the_gate), host=ends["destination"]) as address,
+        aiohttp.ClientSession(connector=connector, headers=headers) as session,
+    ):
+        for row in ROUTES:
+            url = f"http://{address}{path_of(row)}"
+            async with session.request(row.method, url, json={}) as answer:
+                is_refused = "only on loopback" in await answer.text()
+            is_for_all = row.op in PLAIN or row.admits is Pass.MIRROR
+            assert is_refused is (remote_end != "none" and not is_for_all), row.op
+    assert set(PLAIN) == {"healthz", "readyz", "authority"}
+
+
+@pytest.mark.guard("A replaced authority is refused")
+async def test_a_certificate_of_a_replaced_authority_publishes_nothing_on_an_open_connection() -> (
+    None
+):
+    keyring, successor = tracker_keyring(), Authority.of_key(KEY).successor()
+    the_gate = Gate(keyring, RequestMetrics(CollectorRegistry()))
+    async with (
+        listening(answering(the_gate), keyring) as address,
+        aiohttp.ClientSession() as session,
+    ):
+        url, tls = f"https://{address}{path_of(route_of('publish'))}", keyring_of().client
+        async with session.put(url, ssl=tls) as answer:
+            assert answer.status == 200
+        keyring.use(successor.in_memory(Certified(peer_id(3)), [TRACKER_HOST]))
+        async with session.put(url, ssl=tls) as answer:
+            assert answer.status == 403
 
 
 @pytest.mark.guard("Web pages cannot use a browser's access")
 async def test_a_foreign_host_is_refused_at_every_route(tmp_path: Path) -> None:
+    tls = keyring_of().client
     async with process(tmp_path, is_tracker=True) as server:
         for row in server.rows():
-            assert await server.status(row, KEY.node_token(), Host="evil.example") == 421, row.op
+            assert await server.status(row, tls=tls, Host="evil.example") == 421, row.op
 
 
 @pytest.mark.guard("Web pages cannot use a browser's access")
 @pytest.mark.parametrize(
-    "kind", ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"]
+    "kind",
+    ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x", ""],
 )
 async def test_no_route_takes_what_a_page_can_make_a_browser_send(
     tmp_path: Path, kind: str
 ) -> None:
-    """The three types that need no leave of the other side, and GET, which changes nothing."""
+    """The three types that need no permission of the other side, or none. A browser may show a
+    certificate for any page."""
+    tls = keyring_of().client
     async with process(tmp_path, is_tracker=True) as server:
+        admin = server.gate.guard.vault.make("admin")[1]
         for row in server.rows():
             if row.method == "POST" and row.admits is not Pass.MIRROR:
-                token = KEY.node_token() if row.admits == NODE else ""
-                if row.admits == PUBLISH:
-                    token = KEY.publish_token()
-                if row.admits == ADMIN:
-                    assert server.guard.vault is not None
-                    token = server.guard.vault.make("admin")[1]
+                token = admin if row.admits is ADMIN else ""
                 headers = {"Content-Type": kind, "Origin": "https://evil.example"}
-                assert await server.status(row, token, **headers) == 415, row.op
+                if kind or not token:  # a page cannot add a token
+                    assert await server.status(row, token, tls, **headers) == 415, row.op
 
 
 @pytest.mark.guard("Web pages cannot use a browser's access")
@@ -253,31 +287,25 @@ async def test_a_cors_preflight_is_refused(tmp_path: Path) -> None:
 
 
 def test_the_table_names_a_rule_for_every_route() -> None:
-    assert all(row.admits for row in ROUTES), "a row that admits no role would have no use"
     assert len({(row.method, row.path) for row in ROUTES}) == len(ROUTES)
     assert {row.op for row in ROUTES if row.admits is Pass.OPEN} == {
         *("healthz", "readyz", "join-challenge", "page", "asset", "session", "authority"),
     }
     for row in ROUTES:
-        assert row.signed is (row.admits in (NODE, PUBLISH, ADMIN))
         if row.method == "GET":
             assert row.admits in (READ, ADMIN, Pass.OPEN, Pass.FILES, Pass.MIRROR), (
                 "looking changes nothing"
             )
         else:
-            assert row.admits in (NODE, PUBLISH, ADMIN, Pass.JOIN, Pass.OPEN, Pass.MIRROR)
+            assert row.admits in (GUEST, NODE, PUBLISH, ADMIN, Pass.JOIN, Pass.OPEN, Pass.MIRROR)
 
 
 @pytest.mark.guard("invariant 8")
 async def test_a_handler_without_a_row_cannot_be_mounted(tmp_path: Path) -> None:
-    from prometheus_client import CollectorRegistry
-
-    from strew.api.server.gate import Gate, RequestMetrics
-
     async def handler(request: object) -> object:
         raise AssertionError
 
-    gate = Gate(KEY, RequestMetrics(CollectorRegistry()))
+    gate = Gate(keyring_of(), RequestMetrics(CollectorRegistry()))
     with pytest.raises(KeyError):
         gate.routes({"erase-everything": handler})  # type: ignore[dict-item]
 
@@ -285,8 +313,7 @@ async def test_a_handler_without_a_row_cannot_be_mounted(tmp_path: Path) -> None
 async def test_an_upload_without_a_name_is_accepted(tmp_path: Path) -> None:
     """What the token may not name is refused when it names it."""
     async with process(tmp_path, is_tracker=True) as server:
-        assert server.guard.vault is not None
-        token = server.guard.vault.make("publish", scope="other:*")[1]
+        token = server.gate.guard.vault.make("publish", scope="other:*")[1]
         url = f"http://{server.address}/api/v1/uploads/{ARTIFACT}"
         headers = {"Authorization": f"Bearer {token}"}
         async with server.session.put(url, data=b"{}", headers=headers) as answer:
@@ -304,13 +331,14 @@ async def test_nobody_has_a_body_unpacked(tmp_path: Path, monkeypatch: pytest.Mo
         raise zlib.error
 
     monkeypatch.setattr(ZLibDecompressor, "decompress_sync", unpack)
+    certified = keyring_of().client
     async with process(tmp_path, is_tracker=True) as server:
         for row in server.rows():
-            for token in ("", KEY.node_token(), KEY.publish_token()):
-                headers = {"Content-Encoding": "gzip", "Authorization": f"Bearer {token}"}
-                path = row.path.partition("{")[0]
+            for tls in (False, certified):
+                url = f"https://{server.address}{row.path.partition('{')[0]}"
+                headers = {"Content-Encoding": "gzip", "Content-Type": "application/json"}
                 async with server.session.request(
-                    row.method, f"http://{server.address}{path}", data=b"\x1f\x8b", headers=headers
+                    row.method, url, data=b"\x1f\x8b", headers=headers, ssl=tls
                 ) as answer:
                     assert answer.status
     assert unpacked == []

@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Gate, Handler
+from strew.api.server.gate import Gate, Handler, certified_of, limit_of_caller
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import (
     CONTROL_BODY_BYTES_MAX,
@@ -54,6 +54,8 @@ class AnnounceHandlers:
         require_certified(request.transport, announce.node)
         if (zone := certified_zone(request.transport)) is not None:
             announce = msgspec.structs.replace(announce, zone=zone)
+        if (certified := certified_of(request)) is not None and not certified.is_node:
+            announce = _of_guest(announce)
         handout, is_new = await self._announces.announce(announce, *_addresses(request))
         if is_new:
             self._gate.note(request, "member", node=announce.node)
@@ -63,6 +65,14 @@ class AnnounceHandlers:
         telemetry = decode_telemetry(await body_of(request, TELEMETRY_BYTES_MAX))
         require_certified(request.transport, telemetry.node)
         return json_response(self._announces.telemetry(telemetry, *_addresses(request)))
+
+
+def _of_guest(announce: Announce) -> Announce:
+    """What counts of the announce of a command. It installs nothing, so no rollout waits for it,
+    and it cannot hold what it may not read."""
+    limit = limit_of_caller()
+    holdings = (h for h in announce.holdings if limit is None or limit.has_artifact(h.artifact))
+    return msgspec.structs.replace(announce, follows=(), deployment=None, holdings=tuple(holdings))
 
 
 def _addresses(request: web.Request) -> tuple[str, str]:

@@ -51,6 +51,7 @@ from strew.net.sockets.paths import (
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerId
+from strew.protocol.paths import Filler
 from strew.protocol_number import PROTOCOL
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
@@ -364,6 +365,8 @@ class Port:
         for link in list(self.links.values()):
             link.measure_round_trip(loop.time())
             self.subflow_policy.check(link)
+            if link.certified.token:  # TLS applies a revocation at its next read or write
+                link.send(Filler(0))
         for link in self._narrow_links():
             if not self._paths.are_narrow(link.host, loop.time()):
                 _log.warning(
