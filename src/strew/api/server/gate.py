@@ -271,8 +271,9 @@ class Gate:
         limited = {holder: patterns for holder, patterns in shown if patterns}
         if not limited:
             return None
-        holders = tuple(dict(shown))
-        return Limit(tuple(limited.values()), self.names, self.upcoming, holders, self._known)
+        publishes = grant is not None and Role.PUBLISH in grant.roles
+        patterns, holders = tuple(limited.values()), tuple(dict(shown))
+        return Limit(patterns, self.names, self.upcoming, holders, self._known, publishes)
 
     def names(self) -> NameIndex:
         """The names that this process knows."""
