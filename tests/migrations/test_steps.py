@@ -15,11 +15,10 @@ import pytest
 from strew.errors import DiskError
 from strew.migrations import folder, postgres
 from strew.security.access.tokens import Fault
-from strew.security.fleet_state import state_in
 from strew.security.vault import Vault
 from strew.store.cache import spool
 from strew.store.disk import DiskStore, require_current_format
-from strew.store.system.folder_format import FIRST_FORMAT, FORMAT, format_of
+from strew.store.system.folder_format import FIRST_FORMAT, FORMAT, UNFINISHED_FILE, format_of
 from strew.tracker.recordings.recording_files import RecordingFiles
 from strew.tracker.state.sqlite import SqliteState
 from strew.tracker.view.follower_file import FollowerFile
@@ -57,7 +56,7 @@ def test_converted_databases_are_like_new_ones(tmp_path: Path, archive: str) -> 
 @pytest.mark.guard("released data")
 def test_the_small_files_get_one_format(data: Path) -> None:
     require_current_format(data)
-    assert format_of(data) == FORMAT and state_in(data) == "locked"
+    assert format_of(data) == FORMAT and not (data / UNFINISHED_FILE).exists()
     assert not (data / "node.id").stat().st_mode & 0o077
     (token,) = Vault(data).records()
     assert token.owner == (data / "node.id").read_text().strip()
@@ -87,11 +86,23 @@ def test_the_admin_token_of_an_earlier_release_is_revoked_once_it_is_lost(tmp_pa
     lost = (data / "admin.token").read_text().strip()
     (data / "admin.token").unlink()
     require_current_format(data)
-    assert (data / "fleet.state").read_text() == "encrypted\n"
     vault = Vault(data)
     vault.owner = (data / "node.id").read_text().strip()
     vault.keep()
     assert vault.check(lost) is Fault.REVOKED
+
+
+@pytest.mark.guard("security hole")
+def test_a_restored_database_does_not_unlock_a_fleet_again(tmp_path: Path) -> None:
+    unpack("folders.tar.xz", tmp_path)
+    data = tmp_path / "4c2d005e/tracker.data"
+    backup = (data / "tracker.sqlite").read_bytes()
+    require_current_format(data)
+    (data / UNFINISHED_FILE).unlink()  # as the first start does
+    (data / "tracker.sqlite").write_bytes(backup)
+    assert format_of(data) < FORMAT
+    require_current_format(data)
+    assert not (data / UNFINISHED_FILE).exists()
 
 
 def test_of_two_records_of_a_name_the_later_one_stays(data: Path) -> None:

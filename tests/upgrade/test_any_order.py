@@ -4,123 +4,27 @@ both versions, and in the end nothing is lost."""
 import re
 import shlex
 import sys
-import urllib.error
-import urllib.request
-from collections.abc import Iterator, Sequence
-from pathlib import Path
+from collections.abc import Sequence
 
 import aiohttp
 import pytest
 
-from strew import __version__
 from strew.errors import CutOffError, PartialError
-from tests.support.machines import Fleet, Machine
+from tests.support.machines import Machine
 from tests.support.processes import Done, run, until
-from tests.upgrade.released import LAST
+from tests.upgrade.upgrades import (
+    DEADLINE,
+    MISMATCH,
+    Upgrade,
+    active,
+    belongings,
+    readiness,
+    upgraded,
+)
 
 pytestmark = pytest.mark.slow
 
 GUARD = pytest.mark.guard("lost data")
-
-MISMATCH = re.compile(
-    rf"strew {re.escape(LAST)}[^(]* \(protocol \d+\) and strew {re.escape(__version__)} "
-    rf"\(protocol \d+\) do not work together.*upgrade the older one to {re.escape(__version__)}",
-    re.DOTALL,
-)
-
-DEADLINE = ("--deadline", "60s")
-"""A command that ran into it would have another exit code."""
-
-
-class Upgrade:
-    """Machines that begin with the `last` release. Each node has its versions side by side."""
-
-    def __init__(self, fleet: Fleet, last: Sequence[str]) -> None:
-        self.fleet, self.last = fleet, last
-
-    def tracker(self, name: str, *flags: str, **options: object) -> Machine:
-        return self.fleet.tracker(name, *flags, wrapped=self.last, **options)
-
-    def node(self, name: str, *by: Machine) -> Machine:
-        """Start a node. As with the role and the chart, its join token stays in its settings."""
-        joins, flags = [machine.at for machine in by], ["--layout", "releases"]
-        if by and by[0].words[0] == "serve":
-            flags += ["--join-token", self.join_token(by[0])]
-        return self.fleet.member(name, *flags, by=joins, follow="app:*", wrapped=self.last)
-
-    def join_token(self, tracker: Machine, *flags: str) -> str:
-        words = ("token", "new", "--role", "join", "--data", str(tracker.data), *flags)
-        return str(self.run(tracker, *words, is_old=bool(tracker.wrapped)).final["token"])
-
-    def run(self, at: Machine, *words: str, is_old: bool = False) -> Done:
-        words, wrapped = (*words, "--at", at.at, "--json"), self.last if is_old else ()
-        return run(*words, env=self.fleet.env, cwd=self.fleet.folder, wrapped=wrapped)
-
-    def push(self, at: Machine, tag: str, *flags: str) -> Done:
-        """Push a file that has its tag as content, with the strew of that machine."""
-        (self.fleet.folder / "site").mkdir(exist_ok=True)
-        (self.fleet.folder / "site/tag").write_text(tag)
-        words = ("push", "site", f"app:{tag}", "--wait", *DEADLINE, *flags)
-        return self.run(at, *words, is_old=bool(at.wrapped))
-
-    def begin(self, at: Machine, nodes: Sequence[Machine], *, is_locked: bool = False) -> None:
-        """Have all nodes run app:1, with app:0 before it."""
-        for tag in "01":
-            done = self.push(at, tag, "--expect", str(len(nodes)))
-            assert done.code == 0, done.out
-        if is_locked:
-            words = ("lock", "--data", str(at.data))
-            until(lambda: self.run(at, *words, is_old=True).code == 0, "the lock", every_s=0.5)
-
-    def refusals(self, at: Machine) -> dict[str, str]:
-        """What `strew status` says of the machines that are away, by address."""
-        return {it["address"]: it["refusal"] for it in self.run(at, "status").final["away_nodes"]}
-
-    def require_caught_up(self, at: Machine, nodes: Sequence[Machine], tag: str) -> None:
-        """Check that the nodes run a version, can go back, and that nothing is refused."""
-        for node in nodes:
-            until(lambda node=node: active(node) == tag, f"{node.name} to run app:{tag}")
-            until(lambda node=node: readiness(node) == "ready\n", f"{node.name} to be ready")
-            assert "Traceback" not in node.running.errors
-        until(lambda: not self.refusals(at), "the refusals to end", every_s=0.5)
-        done = self.run(at, "activate", "app:0", "--force", *DEADLINE)
-        assert done.code == 0, done.out
-        assert [active(node) for node in nodes] == ["0"] * len(nodes)
-
-
-@pytest.fixture
-def upgrade(tmp_path: Path, last: Sequence[str]) -> Iterator[Upgrade]:
-    with Fleet(tmp_path, empty=True) as fleet:
-        yield Upgrade(fleet, last)
-
-
-def upgraded(machine: Machine) -> None:
-    """Restart a machine with this strew. It must have run until now."""
-    assert machine.is_up(), machine.running.errors
-    machine.wrapped = ()
-    machine.restart()
-
-
-def active(node: Machine) -> str:
-    try:
-        return (node.into / "app/current/tag").read_text()
-    except FileNotFoundError:
-        return ""
-
-
-def belongings(node: Machine) -> dict[Path, bytes]:
-    """The installed files of a node, its id and its credentials."""
-    secrets = (node.data / "node.id", node.data / "fleet.key", *node.data.glob("tls/*"))
-    return {path: path.read_bytes() for path in (*node.into.rglob("*"), *secrets) if path.is_file()}
-
-
-def readiness(machine: Machine) -> str:
-    try:
-        with urllib.request.urlopen(f"http://{machine.at}/readyz", timeout=20) as answer:
-            return str(answer.read().decode())
-    except urllib.error.HTTPError as refusal:
-        with refusal:
-            return refusal.read().decode()
 
 
 def logs_mismatch(machine: Machine) -> None:
@@ -258,7 +162,7 @@ def test_the_dashboard_says_why_a_machine_is_refused(upgrade: Upgrade) -> None:
     upgraded(tracker)
     upgrade.push(tracker, "2")
     with browser() as shown, looking(shown, f"http://{tracker.at}/") as look:
-        look.go("/members", upgrade.fleet.key.viewer_token())
+        look.go("/members", upgrade.token(tracker, "read"))
         assert MISMATCH.search(look.has("do not work together").inner_text())
         assert "everywhere" not in look.page.get_by_label("numbers").inner_text()
         look.has("refused")
@@ -272,13 +176,12 @@ async def test_a_program_with_aiohttp_and_tls_is_not_taken_for_the_last_release(
     upgrade: Upgrade,
 ) -> None:
     tracker = upgrade.fleet.tracker("tracker")
-    words = ("token", "new", "--role", "read", "--data", str(tracker.data))
-    tokens = upgrade.run(tracker, *words).final["token"], upgrade.fleet.key.viewer_token()
-    async with aiohttp.ClientSession(f"https://{tracker.at}") as session:
-        for token in tokens:
-            headers = {"Authorization": f"Bearer {token}"}
-            async with session.get("/api/v1/names", headers=headers, ssl=False) as answer:
-                assert await answer.json() == []
+    headers = {"Authorization": f"Bearer {upgrade.token(tracker, 'read')}"}
+    async with (
+        aiohttp.ClientSession(f"https://{tracker.at}") as session,
+        session.get("/api/v1/names", headers=headers, ssl=False) as answer,
+    ):
+        assert await answer.json() == []
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["encrypted", "plain"])

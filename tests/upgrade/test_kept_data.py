@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.security.access.tokens import FLEET_KEY_TOKEN
 from tests.support.processes import until
 from tests.support.trees import make_file
 from tests.upgrade.kept import OUTSIDE, KeptFleet, clock_after, opened, outside_source
@@ -32,6 +33,7 @@ def state(*folders: Path) -> dict[str, object]:
 def goes_on(fleet: KeptFleet, before: dict[str, object]) -> None:
     """All is as it was, and comes from the disks of those that had it."""
     known = json.loads((fleet.folder / "known.json").read_text())
+    known["tokens"][FLEET_KEY_TOKEN] = ["join", ""]
     assert fleet.known() == known
 
     def gives(name: str) -> bool:

@@ -19,7 +19,8 @@ from typing import Any
 import pytest
 
 from strew.client.tickets.ticket import parse_ticket
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
+from strew.security.access.tokens import FLEET_KEY_TOKEN
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import make_file
@@ -133,7 +134,8 @@ def check_mirror(mirror: Machine) -> None:
 def check_tokens(fleet: Fleet, serve: Machine, expected: dict[str, Any]) -> None:
     listed = fleet.call("token", "ls", "--data", str(serve.data)).final["tokens"]
     live = (token for token in listed if token["state"] == "live" and token["role"] != "admin")
-    assert {token["id"]: [token["role"], token["scope"]] for token in live} == expected["tokens"]
+    found = {token["id"]: [token["role"], token["scope"]] for token in live}
+    assert found == expected["tokens"] | {FLEET_KEY_TOKEN: ["join", ""]}
     assert [token["role"] for token in listed if token["state"] == "revoked"] == ["read"]
 
 
@@ -231,7 +233,6 @@ def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_
         check_files(fleet, expected)
         until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
         if version in KEPT_ASIDE:
-            assert serve.api.json("state")["state"] == expected["encrypted"]
             check_history(fleet, "rel", expected["history"])
             check_interrupted_download(fleet)
         if version != "255167a6":

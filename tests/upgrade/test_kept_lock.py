@@ -57,7 +57,7 @@ def test_machines_tokens_evictions_history_and_volumes_are_as_before(
             return sorted([node["id"], node["zone"]] for node in fleet.json("keeper", "nodes"))
 
         until(lambda: machines() == sorted(expected["machines"].values()), "the machines")
-        assert [fleet.json(name, "state")["state"] for name in fleet.machines] == expected["locked"]
+        assert not fleet.json("keeper", "state").get("key_counts")
         records = (record["reference"] for record in fleet.json("keeper", "gossip/names?access=1"))
         issuer = "strew.fleet:issuer-" + fleet.json("keeper", "node")["id"]  # 567ffc8b lacks it
         assert {*records, issuer} == {*expected["records that take access away"], issuer}

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from strew.security.fleet_state import state_in
+from strew.security.access.tokens import FLEET_KEY_TOKEN
+from tests.support.machines import Machine
 from tests.support.postgres import Server
 from tests.support.processes import run, until
 from tests.support.trees import make_file
@@ -35,6 +36,10 @@ def load(postgres: Server, folder: Path, release: str) -> dict[str, Any]:
     return dict(json.loads((folder / "known.json").read_text()))
 
 
+def counts_key(tracker: Machine) -> bool:
+    return bool(tracker.api.json("state").get("key_counts"))
+
+
 @pytest.mark.parametrize("name", ["a", "new"], ids=["its own folder", "a new folder"])
 @pytest.mark.parametrize("release", WITH_DATABASE)
 def test_names_keys_tokens_the_lock_and_the_logs_are_as_before(
@@ -45,12 +50,13 @@ def test_names_keys_tokens_the_lock_and_the_logs_are_as_before(
         tracker = fleet.tracker(name, "--state", database_url)
         fleet.env |= {"STREW_AT": tracker.at, "STREW_DATA": str(tracker.data)}
         assert tracker.running.event("listening")["publisher"] == known["publisher"]
-        assert fleet.ask("status")["fleet_state"] == state_in(tracker.data) == known["state"]
+        key_counts = known["state"] != "locked"
+        assert counts_key(tracker) == key_counts
         listed = fleet.ask("ls")["names"]
         assert {found["reference"]: found["artifact"] for found in listed} == known["names"]
         tokens = [it for it in fleet.ask("token", "ls")["tokens"] if it["role"] != "admin"]
         uses = {it["id"]: it["role"] if it["state"] == "live" else it["state"] for it in tokens}
-        assert uses == known["tokens"]
+        assert uses == known["tokens"] | ({FLEET_KEY_TOKEN: "join"} if key_counts else {})
         if name == "a":
             fleet.ask("get", "app:2", "-o", "got")
             assert (tmp_path / "got").read_bytes() == blocks(20, 2)
@@ -60,12 +66,11 @@ def test_names_keys_tokens_the_lock_and_the_logs_are_as_before(
         copied = fleet.ask("state", "copy", database_url, "alone")
         assert copied["recordings"] >= known["recordings"] > 0
         assert copied["audit_lines"] >= known["audit lines"] > 0
-        assert state_in(tmp_path / "alone") == known["state"]
         converted = postgres.run(LAYOUT)
         postgres.empty()
         fleet.ask("state", "copy", "alone", database_url)
         assert postgres.run(LAYOUT) == converted
-        assert state_in(fleet.tracker("third", "--state", database_url).data) == known["state"]
+        assert counts_key(fleet.tracker("third", "--state", database_url)) == key_counts
 
 
 def test_a_lock_that_only_the_tokens_have_noted_stays(
@@ -74,10 +79,7 @@ def test_a_lock_that_only_the_tokens_have_noted_stays(
     load(postgres, tmp_path, "0.3.0")
     postgres.run("DELETE FROM strew.files WHERE name = 'fleet.state'")
     with DatedFleet(tmp_path, key=KEY) as fleet:
-        fleet.tracker("new", "--state", database_url)
-        assert postgres.run("SELECT content FROM strew.files WHERE name = 'fleet.state'") == [
-            (b"locked",)
-        ]
+        assert not counts_key(fleet.tracker("new", "--state", database_url))
 
 
 def test_a_running_tracker_of_the_last_release_learns_revocations_and_does_not_start_again(

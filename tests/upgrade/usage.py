@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 
 from tests.support import forks
-from tests.support.machines import Fleet
 from tests.support.processes import PATIENCE_S, Done, run, until
+from tests.upgrade.upgrades import MixedFleet
 
 Notes = dict[str, set[str]]
 """By step, lines such as `exit 0`, `PATH: TEXT`, `EXECUTABLE*: TEXT` and `LINK -> TARGET`."""
@@ -39,12 +39,12 @@ def visible_in(folder: Path) -> Iterator[Path]:
                 yield from visible_in(path)
 
 
-class Story(Fleet):
+class Story(MixedFleet):
     """A fleet whose processes and commands all run one version."""
 
     def __init__(self, folder: Path, version: Sequence[str]) -> None:
         folder.mkdir()
-        super().__init__(folder, empty=True)
+        super().__init__(folder)
         self.version = version
         self.notes: Notes = {}
 
