@@ -46,7 +46,6 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (supervision, "_restarting", lambda _: False),
     (parsing, "_parsed", lambda _: weakref.WeakValueDictionary()),
     (negotiating, "_authorities", lambda _: BoundedMap(64)),
-    (access, "_lent", lambda _: BoundedMap(64)),
     (access, "_silent", lambda _: BoundedMap(64)),
     (finding, "_answered", lambda _: BoundedMap(64)),
     (finding, "_positions", lambda _: BoundedMap(64)),

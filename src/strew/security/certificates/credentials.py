@@ -60,7 +60,7 @@ def load(
         ) from None
     pem = TlsBytes(b"".join(map(pem_of, authorities)), b"".join(map(pem_of, chain)), key_pem)
     new_context = partial(evictable, evictions or Evictions())
-    keyring = Keyring(None, "locked", is_hand_made=True, new_context=new_context)
+    keyring = Keyring(is_hand_made=True, new_context=new_context)
     try:
         keyring.use(pem)
     except ConfigurationError as error:
