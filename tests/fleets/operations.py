@@ -112,13 +112,13 @@ class Operations:
         self._fleet.command("remove", given, by_python if given.get("by_python") else words)
 
     def lock(self) -> None:
-        """It may refuse, as a machine can lack its certificate."""
+        """It may refuse, as the tracker may not have listed a machine yet."""
         first = self._fleet.hosts[self._fleet.shape.origins[0]]
         words = ["lock", "--data", str(first.data)]
         self._fleet.command("lock", {"at": [first.name]}, words, machine=first.name)
 
     def evict(self) -> None:
-        """A guest joins with a token that has uses left. It is evicted if the fleet is locked."""
+        """A guest joins with a token that has uses left. It is then evicted."""
         fleet, tracker = self._fleet, self._fleet.hosts["tracker1"]
 
         def as_owner(kind: str, *words: str) -> Command:
@@ -217,12 +217,11 @@ class Operations:
         api += [f"histories/{version.partition(':')[0]}"]
         for artifact in list(fleet.records.contents)[-2:]:
             api += [f"swarms/{artifact}{part}" for part in ("", "/board", "/report")]
-        headers = {"Authorization": f"Bearer {fleet.key.viewer_token()}"}
 
         def ask(path: str) -> int:
-            connection = http.client.HTTPConnection(fleet.hosts[machine].address, timeout=30)
             try:
-                connection.request("GET", path, headers=headers)
+                connection = fleet.connection_to(fleet.hosts[machine], 30)
+                connection.request("GET", path)
                 (answer := connection.getresponse()).read()
             except (OSError, http.client.HTTPException):
                 return 0

@@ -329,8 +329,8 @@ def _before_rollback(rng: random.Random, shape: Shape) -> list[Step]:
 
 
 def _protected(rng: random.Random, scenario: Scenario) -> Scenario:
-    """Some fleets are locked on the way, and evict a machine. In a locked one, a
-    machine that loses its data needs a person, and monitoring another token."""
+    """Some fleets end their fleet key on the way, and evict a machine. Without the key, a machine
+    that loses its data needs a person."""
     shape, steps = scenario.shape, list(scenario.steps.values())
     if shape.is_strict:
         return scenario

@@ -125,8 +125,6 @@ class _Look:
         shape = self._fleet.shape
         self._trackers = [self._fleet.hosts[name] for name in shape.tracker_names]
         self._missing = [host for host in self._trackers if host.name in away]
-        self._has_http = not (shape.is_strict or shape.will_lock)
-        """Otherwise monitoring needs TLS and a token of its own."""
         self._where = ""
         self._records: dict[str, list[Record]] = {}
         self._facts: dict[str, list[Fact]] = {}
@@ -149,8 +147,6 @@ class _Look:
         self._table(status["releases"], text)
         for name in self._facts:
             self._versions(origin, name)
-        if not self._has_http:
-            return
         self._releases(self._ask.api(origin, "releases"))
         if origin.role == "serve":
             self._tracker_metrics(self._ask.metrics(origin), status["releases"])
@@ -506,7 +502,7 @@ class _Look:
             self._stopped(name, fires, "the alert")
 
     def at_nodes(self) -> None:
-        for host in filter(is_running, self._members if self._has_http else ()):
+        for host in filter(is_running, self._members):
             self._where = f"at {host.name}, "
             facts = [f for facts in self._facts.values() for f in facts if f.host is host]
             self._paused(host, facts, metrics := self._ask.metrics(host))

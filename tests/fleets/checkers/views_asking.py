@@ -106,16 +106,16 @@ class Asking:
 
     def get(self, host: Member, path: str) -> str:
         """Ask a service from its own machine, which may be behind NAT."""
-        headers, answers = {"Authorization": f"Bearer {self._fleet.key.viewer_token()}"}, []
+        answers = []
 
         def ask(_: Any) -> None:
-            with closing(http.client.HTTPConnection(host.address, timeout=ANSWERS_S)) as connection:
-                try:
-                    connection.request("GET", path, headers=headers)
+            try:
+                with closing(self._fleet.connection_to(host, ANSWERS_S)) as connection:
+                    connection.request("GET", path)
                     answer = connection.getresponse()
                     answers.append((answer.status, answer.read().decode()))
-                except (OSError, http.client.HTTPException) as error:
-                    answers.append((0, repr(error)))
+            except (OSError, http.client.HTTPException) as error:
+                answers.append((0, repr(error)))
 
         self._world.start(host.machine, "curl", ask, (), {}, self._world.folder).wait()
         status, body = answers[0] if answers else (0, "the machine went off")

@@ -1,4 +1,5 @@
-"""Seeds in which a locked fleet lives for ten years.
+"""Seeds in which a fleet lives for ten years: with trackers for odd seeds, and without for even
+ones. In each, all issuers are off for a year.
 
 Every four seeds share all traits of scenarios.py. Only one fault happens at a time. After each, all
 members must work again without a person, and whatever was evicted or revoked must stay out;
@@ -17,8 +18,9 @@ from tests.fleets.lasting.scenarios import draw_scenario
 from tests.support.arguments import derive_arguments_once
 
 MINIMUMS = {
-    "a command works on a tracker's machine": 220,
+    "a command works on an issuer's machine": 220,
     "a member gets a new version": 240,
+    "a member goes on for a year without an issuer": 16,
     "a process that cannot work is not ready": 8,
     "a process that is ready can work": 6,
     "a process that refuses to start names its lost file": 2,

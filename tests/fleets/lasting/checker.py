@@ -1,13 +1,15 @@
 """Holds a fleet to its promises of access, by what commands, disks and HTTP show.
 
 promise   what must hold
-owner     commands work on a tracker's machine
+owner     commands work on an issuer's machine
 push      the build server can push with its token
 member    each machine that was not evicted gets a new version
-outcast   evicted machines, revoked and expired tokens, and the fleet key alone stay out
+outcast   evicted machines, revoked and expired tokens, and a fleet key that does not count stay out
 ready     /readyz answers 200 only if the process can work, and does so when it works
 named     a process that refuses to start names the file that it has lost
 alert     an alert names what ends, a week before
+alone     while all issuers are off, members stay ready, serve read tokens, and take back a machine
+          that has missed an eviction
 failover  no push fails after the first of two trackers has died, or while a tracker restarts
 """
 
@@ -24,7 +26,7 @@ from tests.fleets.checkers.views_asking import Metrics
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import JudgedFleet
 from tests.fleets.lasting.people import PAUSES_S, People
-from tests.support.virtual_fleet import Member
+from tests.support.virtual_fleet import LAPTOP, Member
 
 RECOVERS_S = sum(PAUSES_S)
 
@@ -70,7 +72,7 @@ class Checker:
 
     def all_work(self, after: str, counted: str = "") -> None:
         """No fault is left, so the fleet must come back by itself."""
-        for tracker in self._people.trackers:
+        for tracker in self._people.issuers:
             if not tracker.stops:
                 self._people.insist(tracker, "ls")
         self.push_arrives(after)
@@ -99,6 +101,41 @@ class Checker:
     def _has_newest(self, host: Member) -> bool:
         return self._installed.active(host.name, "app") is self._people.newest
 
+    def go_on_alone(self, token: str) -> None:
+        """All issuers are off. `token` reads all names."""
+        fleet, people, during = self._fleet, self._people, "a year without an issuer"
+        hosts = [host for host in fleet.nodes if not host.stops]
+        self.have_newest(during, hosts)
+        for host in hosts:
+            if not self._soon(lambda h=host: self.is_ready(h), RECOVERS_S):
+                people.fail(
+                    "alone", f"{host.name} says {self._get(host, '/readyz')} after {during}"
+                )
+            if not self._soon(lambda h=host: self._hears_others(h, token), RECOVERS_S):
+                people.fail("alone", f"no datagram reaches {host.name} after {during}")
+            target = fleet.hosts[LAPTOP].machine.folder / f"from {host.name}"
+            words = ("get", "app:latest", "-o", str(target), "--replace")
+            if (got := people.with_token(token, *words, at=[host.name])).code != 0:
+                people.fail("alone", f"{host.name} refuses a read token after {during}: {got.last}")
+            fleet.judged("a member goes on for a year without an issuer")
+        pushed = people.with_token(people.ci_token(), *people.build("app")[1], at=[hosts[0].name])
+        has_key = people.key_counts and hosts[0].name in fleet.shape.joins_by_key
+        if not has_key and "no issuer" not in pushed.last.get("message", ""):
+            people.fail("alone", f"a push does not say that no issuer answers: {pushed}")
+        self.evicted_stay_out(during)
+
+    def _hears_others(self, host: Member, token: str) -> bool:
+        """Whether the count of its datagrams grows. The request is that of Prometheus."""
+
+        def count() -> float:
+            lines = self._get_by_tls(host, "/metrics", token)[1].splitlines()
+            counts = (line for line in lines if line.startswith("strew_gossip_messages_total"))
+            return sum(float(line.split()[-1]) for line in counts)
+
+        before = count()
+        time.sleep(TRIES_S)
+        return count() > before
+
     # --- outcasts --------------------------------------------------------------------------------
 
     def is_shut_out(self, host: Member) -> None:
@@ -117,18 +154,22 @@ class Checker:
     def outcasts_stay_out(self, after: str) -> None:
         """The newest version must be one that was pushed after the last eviction."""
         fleet, people = self._fleet, self._people
-        for tracker in (tracker for tracker in people.trackers if not tracker.stops):
+        for tracker in (tracker for tracker in people.issuers if not tracker.stops):
             at = [tracker.name]
             for token, reason in self.ended.items():
                 if people.with_token(token, "token", "ls", at=at).code == 0:
                     text = f"{tracker.name} accepts a token that {reason}, after {after}"
                     people.fail("outcast", text)
                 fleet.judged("a token that has ended stays out")
-            if people.is_locked:
+            if not people.key_counts:
                 env = {"STREW_FLEET_KEY": people.fleet_key}
                 if fleet.command("ls", {"at": at}, ["ls"], env=env).code == 0:
                     people.fail("outcast", f"the fleet key opens {tracker.name} after {after}")
                 fleet.judged("the fleet key alone stays out")
+        self.evicted_stay_out(after)
+
+    def evicted_stay_out(self, after: str) -> None:
+        fleet, people = self._fleet, self._people
         for host in self.evicted:
             fleet.world.switch_on(host.machine)
             people.start(host)
@@ -163,7 +204,7 @@ class Checker:
         return answers[-1]
 
     def _get_by_tls(self, host: Member, path: str, token: str = "") -> tuple[int, str]:
-        """Ask as docs/monitoring.md tells Prometheus to ask a locked fleet."""
+        """Ask as docs/monitoring.md tells Prometheus to ask."""
         status, authority = self._get(host, "/api/v1/authority")
         if status != 200 or not authority:
             return 0, f"it names no authority: {status} {authority}"
@@ -177,15 +218,13 @@ class Checker:
 
     def ready_is_true(self, host: Member, during: str) -> None:
         """A process that is ready can be talked to, at least by its own clock."""
-        if host.role == "node" and not self._people.is_locked:
-            return  # such a node needs no certificate
         problems = []
 
         def is_true() -> bool:
             if not self.is_ready(host):
                 self._fleet.judged("a process that cannot work is not ready")
                 return True
-            if host.role == "serve":
+            if host in self._people.issuers:
                 listed = self._people.type_at(host, "ls")
                 problems.append(listed.code and listed.last)
             else:
@@ -199,7 +238,7 @@ class Checker:
 
     def alert_names(self, what: str, name: str, *others: str) -> None:
         """A week is left of a token or a signature, which has one of these names."""
-        tracker = self._people.trackers[0]
+        tracker = self._people.issuers[0]
         token = self._people.new_token(tracker, "read", "--scope=*", "--name=prometheus")
         status, text = self._get_by_tls(tracker, "/metrics", token.text)
         if status != 200:

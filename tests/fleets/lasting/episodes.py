@@ -52,7 +52,9 @@ class Episodes:
     def lock(self) -> None:
         self._people.lock()
         time.sleep(AWAKE_S)
-        self._checker.all_work("a lock")
+        self._backups.clear()  # they have the authority of the key
+        self._days.run(2)  # that counts for a minute
+        self._check("a lock")
 
     def join(self, wrong: list[str], by_s: int, revokes: bool) -> None:
         """A machine joins while clocks are wrong. It stays when its token is revoked."""
@@ -63,24 +65,22 @@ class Episodes:
             token = people.let_in(host, "--uses=5", "--for=366d")
             time.sleep(AWAKE_S)
         if token.ends_s < time.time() and not host.service.is_alive:
-            host.env["STREW_JOIN_TOKEN"] = people.new_token(people.trackers[0], "join").text
+            host.env["STREW_JOIN_TOKEN"] = people.new_token(people.issuers[0], "join").text
         self._checker.all_work("a join with wrong clocks")
         if revokes:
-            people.insist(people.trackers[0], "token", "revoke", token.id)
+            people.insist(people.issuers[0], "token", "revoke", token.id)
             self._days.run(6)
             self._checker.all_work("the end of a join token")
         people.retire(host)
 
     def evict(self, at: str, wrong_by_s: int = 0) -> None:
         people, checker = self._people, self._checker
-        if not people.is_locked:
-            return
         people.let_in(host := people.new_node(), "--uses=2")
         checker.have_newest("its join", [host])
         with self._faults.disturbing("evicted", host.name), self._days.wrong([at], wrong_by_s):
             time.sleep(AWAKE_S * bool(wrong_by_s))
             evicted = people.insist(self._fleet.hosts[at], "evict", host.name)
-        for other in (tracker for tracker in people.trackers if tracker.name != at):
+        for other in (tracker for tracker in people.issuers if tracker.name != at):
             people.follow_advice(evicted, other)
         checker.is_shut_out(host)
 
@@ -98,16 +98,16 @@ class Episodes:
         self._check("a revocation")
 
     def replace_authority(self, at: str, off: list[str]) -> None:
-        if not self._people.is_locked:
-            return
         tracker, words = self._fleet.hosts[at], ("lock", "--new-authority")
         self._people.follow_advice(self._people.type_at(tracker, *words, "--dry-run"), tracker)
         with contextlib.ExitStack() as stack:
             for machine in off:
+                self._people.avoid(machine)
                 stack.enter_context(self._days.off(machine))
             self._people.insist(tracker, *words)
             self._checker.all_work("a new authority")
             self._days.run(2)  # the old one counts for a minute
+        self._people.key_counts = False
         self._backups.clear()  # "make a new backup of the tracker"
         self._check("a new authority")
 
@@ -124,15 +124,33 @@ class Episodes:
         self._check("ten years")
 
     def stay_off(self, machine: str, days: int) -> None:
+        self._people.avoid(machine)
         with self._days.off(machine):
             self._days.suspend(days)
             self._checker.all_work("a suspension")
         self._checker.have_newest("its absence", [self._fleet.hosts[machine]])
         self._checker.all_work("an absence")
 
+    def issuers_off(self, away: str, restarts: bool) -> None:
+        """A machine misses an eviction and a version, and returns when all issuers have been off
+        for a year. That is a day less than the signature of the version lasts."""
+        people, checker, first = self._people, self._checker, self._people.issuers[0]
+        with contextlib.ExitStack() as issuers:
+            with self._days.off(away):
+                people.avoid(away)
+                token = people.new_token(first, "read", "--scope=*", "--for=366d").text
+                people.ci = None
+                self.evict(first.name)
+                for host in people.issuers:
+                    issuers.enter_context(self._days.off(host.name))
+                self._days.run(10)
+                (self._days.switch_off if restarts else self._days.suspend)(354)
+            checker.go_on_alone(token)
+        self._check("a year without an issuer")
+
     def outlive_token(self, days: int) -> None:
         people, checker = self._people, self._checker
-        token = people.new_token(people.trackers[0], "publish", "--name=nightly", f"--for={days}d")
+        token = people.new_token(people.issuers[0], "publish", "--name=nightly", f"--for={days}d")
         if people.push(token.text).code != 0:
             people.fail("push", "a new token cannot push")
         self._days.suspend(days - WARNED_DAYS)
@@ -168,7 +186,7 @@ class Episodes:
             self._checker.ready_is_true(host, during)
             if pushes:
                 self._people.push(token)
-            if host.role == "serve":
+            if host in self._people.issuers:
                 self._checker.outcasts_stay_out("a clock has gone wrong")
         self._check(during)
 
@@ -177,7 +195,8 @@ class Episodes:
     def full_disk(self, machine: str, days: int, restarts: bool) -> None:
         """Another program takes all room that there is. The owner can still remove a version."""
         people, host = self._people, self._fleet.hosts[machine]
-        if is_tracker := host.role == "serve":
+        people.avoid(machine)
+        if is_issuer := host in people.issuers:
             *_, version = words = people.build("junk")[1]
             people.insist(host, *words)
         with self._faults.disturbing("full_disk", machine):
@@ -187,7 +206,7 @@ class Episodes:
             if restarts:
                 people.restart(host)
             self._checker.ready_is_true(host, "a full disk")
-            if is_tracker:
+            if is_issuer:
                 people.insist(host, "rm", version)
                 if version in str(people.insist(host, "ls").last["names"]):
                     people.fail("owner", f"{machine} still lists {version} after its removal")
@@ -287,7 +306,7 @@ class Episodes:
 
     def lose_first_tracker(self, is_silent: bool) -> None:
         """Its machine is gone, or only refuses connections."""
-        people, (first, *others) = self._people, self._people.trackers
+        people, (first, *others) = self._people, self._people.issuers
         if not others:
             return
         if people.ci is not None and people.ci.ends_s < time.time() + 40 * DAY_S:
@@ -308,7 +327,7 @@ class Episodes:
 
     def restart_in_push(self, after_s: float, for_s: float) -> None:
         people, token = self._people, self._people.ci_token()
-        restart = threading.Timer(after_s, self._faults.restart, (people.trackers[0].name, for_s))
+        restart = threading.Timer(after_s, self._faults.restart, (people.issuers[0].name, for_s))
         restart.start()
         if (pushed := people.push(token)).code != 0:
             people.fail("failover", f"a push fails while a tracker restarts: {pushed.last}")

@@ -15,8 +15,8 @@ def step(kind: str, **given: Any) -> Step:
 
 
 def scenarios(*steps: Step, trackers: int = 1, **how: Any) -> list[Scenario]:
-    """A locked fleet with one node."""
-    return [Scenario(0, Founding(trackers, 1, **how), dict(enumerate((step("lock"), *steps))))]
+    """A fleet with one node."""
+    return [Scenario(0, Founding(trackers, 1, **how), dict(enumerate(steps)))]
 
 
 FIRST = "tracker1"
@@ -30,7 +30,7 @@ FOUND: dict[str, list[Scenario]] = {
         *(step("restart_in_push", after_s=0.1 + 0.03 * late, for_s=0.5) for late in range(10)),
         disk_call_s=0.02,
     ),
-    "a revocation reaches the nodes just after the tracker of an open fleet has restarted": [
+    "a revocation reaches the nodes just after the tracker of a fleet with a key has restarted": [
         Scenario(
             800034,
             Founding(1, 2, joins_by_key=("node1", "node2"), wrong_by_s=7200),

@@ -1,7 +1,6 @@
 """What the administrator and the build server do, by the guides."""
 
 import itertools
-import json
 import re
 import threading
 import time
@@ -43,8 +42,10 @@ class People:
         self._fleet, self._faults, self._installed = fleet, faults, installed
         self._shape: Founding = fleet.shape
         self._numbers = itertools.count(1)
-        self.is_locked = False
-        self.fleet_key = self.publisher = ""
+        self.fleet_key = fleet.key.text
+        self.key_counts = bool(self._shape.joins_by_key)
+        self.through = self._shape.plain_names[0]
+        """Without a tracker, the build server and new machines know only this node."""
         self.ci: Token | None = None
         """None if the build server needs a new token."""
         self.newest: Content | None = None
@@ -52,15 +53,10 @@ class People:
         for host in fleet.hosts.values():
             self._take_keys(host)
             host.stops = 1  # until `found` starts it
-        fleet.on_line.append(self._read_welcome)
-
-    def _read_welcome(self, _: object, line: str) -> None:
-        if not self.publisher and line.startswith('{"type":"listening"'):
-            self.publisher = json.loads(line)["publisher"]
 
     @property
-    def trackers(self) -> list[Member]:
-        return [host for host in self._fleet.servers if host.role == "serve"]
+    def issuers(self) -> list[Member]:
+        return [host for host in self._fleet.servers if host.name in self._shape.issuer_names]
 
     def fail(self, promise: str, text: str) -> NoReturn:
         """Report a violation, and wait for the end of the run."""
@@ -71,17 +67,17 @@ class People:
     # --- commands --------------------------------------------------------------------------------
 
     def type_at(self, host: Member, *words: str) -> Command:
-        """Run a command on a tracker's machine, as the user of the tracker."""
+        """Run a command on an issuer's machine, as the user of that issuer."""
         env = {"STREW_DATA": str(host.data), "STREW_JOIN_TOKEN": "", "STREW_SIGN_WITH": ""}
         at = {"at": [host.name]}
         return self._fleet.command(words[0], at, words, machine=host.name, env=env)
 
     def insist(self, host: Member, *words: str) -> Command:
-        """Run a command on a tracker's machine until it succeeds, as it must."""
+        """Run a command on an issuer's machine until it succeeds, as it must."""
         for pause_s in (0.0, *PAUSES_S):
             time.sleep(pause_s)
             if (command := self.type_at(host, *words)).code == 0:
-                self._fleet.judged("a command works on a tracker's machine")
+                self._fleet.judged("a command works on an issuer's machine")
                 return command
         self.fail("owner", f"'strew {' '.join(words)}' fails on {host.name}: {command.last}")
 
@@ -97,6 +93,7 @@ class People:
 
     def with_token(self, token: str, *words: str, at: list[str] | None = None) -> Command:
         """Run a command on the build server."""
+        at = at or self._shape.tracker_names or [self.through]
         key = self.fleet_key * self._shape.ci_has_key
         env = {"STREW_TOKEN": token, "STREW_FLEET_KEY": key}
         return self._fleet.command(words[0], {"at": at}, words, env=env)
@@ -104,7 +101,7 @@ class People:
     def ci_token(self) -> str:
         """The token of the build server. It gets a new one when the printed end is near."""
         if self.ci is None or self.ci.ends_s < time.time() + DAY_S:
-            self.ci = self.new_token(self.trackers[0], "publish", "--name=ci", "--for=366d")
+            self.ci = self.new_token(self.issuers[0], "publish", "--name=ci", "--for=366d")
         return self.ci.text
 
     def build(self, name: str) -> tuple[Content, list[str]]:
@@ -123,9 +120,9 @@ class People:
 
     def push_with_own_key(self) -> str:
         """Publish a version that no tracker can sign again, and return its name."""
-        first, key = self.trackers[0], self._fleet.world.folder / f"{next(self._numbers)}.key"
+        first, key = self.issuers[0], self._fleet.world.folder / f"{next(self._numbers)}.key"
         trusted = f"{new_signing_key(key).public.text}=signed:*"
-        for tracker in self.trackers:
+        for tracker in self.issuers:
             self.insist(tracker, "key", "trust", trusted)
         *_, version = words = self.build("signed")[1]
         self.insist(first, *words, f"--sign-with={key}")
@@ -147,46 +144,41 @@ class People:
         time.sleep(STARTS_S)
 
     def found(self) -> None:
-        """Start the first tracker, and let the other machines join."""
-        first, *others = self.trackers
-        joins = first.settings.pop("join", None)
+        """Start the first issuer, and let the other machines join."""
+        first, *others = self.issuers
+        first.settings.pop("join", None)
         first.save_settings()
+        first.env["STREW_FLEET_KEY"] = self.fleet_key * self.key_counts
         self.start(first)
-        self.fleet_key = (first.data / "fleet.key").read_text().strip()
-        if self._shape.locks_first:
-            self.lock()
-        for host in others:
+        plain = [self._fleet.hosts[name] for name in self._shape.plain_names]
+        for host in (*others, *plain):
             if host.name in self._shape.joins_by_key:
-                signer = host.machine.folder / "publisher.key"
-                signer.write_bytes((first.data / signer.name).read_bytes())
-                signer.chmod(0o600)
-                host.env |= {"STREW_FLEET_KEY": self.fleet_key, "STREW_SIGN_WITH": str(signer)}
-                first.settings["join"] = joins
-                first.save_settings()
-                self.restart(first)
+                host.env["STREW_FLEET_KEY"] = self.fleet_key
             else:
-                host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join", "--tracker").text
-            self.start(host)
-        for host in self._fleet.nodes:
-            if host.name in self._shape.joins_by_key:
-                host.env |= {"STREW_FLEET_KEY": self.fleet_key, "STREW_TRUST": self.publisher}
-            else:
-                host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join").text
+                flags = ["--tracker"] * (host.role == "serve")
+                host.env["STREW_JOIN_TOKEN"] = self.new_token(first, "join", *flags).text
             self.start(host)
 
+    def avoid(self, machine: str) -> None:
+        """Go through another node than one that will not work."""
+        self.through = next((n for n in self._shape.plain_names if n != machine), self.through)
+
     def lock(self) -> None:
-        self.insist(self.trackers[0], "lock")
-        self.is_locked = True
+        self.insist(self.issuers[0], "lock")
+        self.key_counts = False
 
     def new_node(self) -> Member:
         """A further machine, which is not started yet."""
         host = self._fleet.join(f"guest{next(self._numbers)}", starts=False)
         self._take_keys(host)
+        if not self._shape.trackers:
+            host.settings["join"] = [self._fleet.hosts[self.through].address]
+            host.save_settings()
         return host
 
     def let_in(self, host: Member, *flags: str) -> Token:
         """Start a machine with a join token."""
-        token = self.new_token(self.trackers[0], "join", *flags)
+        token = self.new_token(self.issuers[0], "join", *flags)
         host.env["STREW_JOIN_TOKEN"] = token.text
         self.start(host)
         return token
@@ -194,5 +186,5 @@ class People:
     def retire(self, host: Member) -> None:
         self._faults.stop(host)
         self._fleet.retire(host.name)
-        for tracker in self.trackers:
+        for tracker in self.issuers:
             self.type_at(tracker, "forget", host.name)

@@ -1,7 +1,7 @@
 """What a seed of this family chooses: how a fleet is set up, and what happens in ten years."""
 
 import random
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from tests.fleets.scenarios import Scenario, Step
@@ -27,16 +27,16 @@ ROUND = 4
 
 TLS_FILES = ("tls/own.key", "tls/own.pem", "tls/ca.pem")
 FILES = {
-    "lost secret": ("authority.key", "authority.key", "publisher.key", "fleet.key"),
+    "lost secret": ("authority.key", "authority.key", "publisher.key"),
     "lost token file": ("admin.token", "admin.token", "tokens.json"),
     "lost file of a tracker": (
         *TLS_FILES,
         "enrolled.jsonl",
         "node.id",
-        "fleet.state",
+        "readers.json",
         "trust.json",
     ),
-    "lost file of a node": (*TLS_FILES, "fleet.key", "node.id", "fleet.state", "trust.json"),
+    "lost file of a node": (*TLS_FILES, "node.id", "readers.json", "trust.json"),
 }
 
 ERRORS_S = (2 * HOUR_S, 2 * HOUR_S, 3 * DAY_S, 40 * DAY_S, 3 * YEAR_S)
@@ -45,16 +45,24 @@ ERRORS_S = (2 * HOUR_S, 2 * HOUR_S, 3 * DAY_S, 40 * DAY_S, 3 * YEAR_S)
 
 @dataclass(frozen=True)
 class Founding(Shape):
-    """A fleet, and how its administrator sets it up."""
+    """A fleet, and how its administrator sets it up. Without a tracker, node1 is its issuer."""
 
     joins_by_key: tuple[str, ...] = ()
-    """The machines that are given the fleet key. The others get a join token."""
-    locks_first: bool = False
-    """The first tracker is locked before any machine joins."""
+    """The machines that are given a fleet key, which the first issuer then has too. The others get
+    a join token."""
     ci_has_key: bool = False
     """The build server has the fleet key beside its token."""
     wrong_by_s: int = 0
     """All clocks are wrong by this much until the machines have joined."""
+
+    @property
+    def issuer_names(self) -> list[str]:
+        return self.tracker_names or self.node_names[:1]
+
+    @property
+    def plain_names(self) -> list[str]:
+        """The nodes that are no issuers."""
+        return [name for name in self.node_names if name not in self.issuer_names]
 
 
 def draw_traits(seed: int) -> list[str]:
@@ -66,7 +74,7 @@ class _Author:
     """Draws the steps of each trait."""
 
     def __init__(self, rng: random.Random, shape: Founding) -> None:
-        self._rng, self._nodes, self._trackers = rng, shape.node_names, shape.tracker_names
+        self._rng, self._nodes, self._trackers = rng, shape.plain_names, shape.issuer_names
         self.steps: list[Step] = []
 
     def add(self, kind: str, **arguments: Any) -> None:
@@ -107,7 +115,7 @@ class _Author:
                 how = {"damage": rng.choice(("deleted", "deleted", "emptied", "cut"))}
                 how |= {"days": rng.choice((0, 0, 0, 8)), "puts_back": self._maybe(0.4)}
                 self.add("lose_file", machine=machine, file=rng.choice(FILES[trait]), **how)
-            case "dead tracker":
+            case "dead tracker" if len(self._trackers) > 1:
                 self.add("lose_first_tracker", is_silent=self._maybe(0.5))
                 self._trackers = self._trackers[1:]
             case "restore":
@@ -134,30 +142,34 @@ class _Author:
 
 
 def draw_scenario(seed: int) -> Scenario:
+    """The fleet of an odd seed has trackers, and that of an even one has none."""
     rng, traits = random.Random(f"lasting plan {seed}"), draw_traits(seed)
-    trackers = 2 if rng.random() < 0.3 or "dead tracker" in traits else 1
+    trackers = (2 if rng.random() < 0.3 or "dead tracker" in traits else 1) * (seed % 2)
     is_founded_wrong = "wrong clock at the founding" in traits
-    by_key = [name for name in ("node1", "node2") if rng.random() < 0.4 + 0.4 * is_founded_wrong]
+    plain = Founding(trackers, nodes := 2 if trackers else 3).plain_names
+    by_key = [name for name in plain if rng.random() < 0.3 + 0.4 * is_founded_wrong]
     by_key += ["tracker2"] * (rng.random() < 0.35 and trackers == 2)
     shape = Founding(
         trackers,
+        nodes,
         joins_by_key=tuple(by_key),
         ci_has_key=rng.random() < 0.3,
         wrong_by_s=rng.choice(ERRORS_S) * rng.choice((1, 1, -1)) * is_founded_wrong,
     )
     author, locks_late = _Author(rng, shape), rng.random() < 0.3
-    shape = replace(shape, locks_first=not (by_key or locks_late))
     days = [rng.choice((20, 200, 500, 900)) for _ in range(2)]
     quiet_after = dict(zip(rng.sample(range(len(traits)), 2), days, strict=True))
     for number, trait in enumerate(traits):
         if number == locks_late:
-            author.add("lock")
+            if by_key:
+                author.add("lock")
             author.take_away()
         author.write(trait)
         if number in quiet_after:
             author.quiet(quiet_after[number])
+    author.add("issuers_off", away=rng.choice(plain), restarts=rng.random() < 0.5)
     kinds = [step.kind for step in author.steps]
-    if "back_up" in kinds and rng.random() < 0.4:  # an old backup, from before the lock
+    if "back_up" in kinds and rng.random() < 0.4:  # an old backup
         author.steps.insert(0, author.steps.pop(kinds.index("back_up")))
     author.add("grow_old", is_off=rng.random() < 0.5)
     return Scenario(seed, shape, dict(enumerate(author.steps)))

@@ -63,6 +63,10 @@ RESOLVE_PAUSES = Backoff(1.0, 30.0)
 """Pauses between lookups of the seeds' names. Lower: more queries to the name server; higher: a
 node finds a seed later whose name is new or has a new address."""
 
+EARLIER_PAUSES, EARLIER_TRIED = Backoff(6.0, 60.0), 8
+"""Pauses between exchanges with members of the last run, and how many are tried. Fewer: after a
+restart of all nodes, parts of the fleet may not find each other."""
+
 ANSWER_WITHIN_S = 5.0
 """Timeout of the node for answering an exchange; it answers at once unless it is leaving."""
 
@@ -185,6 +189,21 @@ class Gossiping:
         living = node.gossip.living if node is not None and node.gossip is not None else 0
         if host is not None and random.random() * living < TELLING_NODES:
             self._driver.tell(SeedReturned(host, seed.port))
+
+    async def find_earlier(self, earlier: Sequence[Address]) -> None:
+        """Begin exchanges with members of the last run while no seed is a member, as when the
+        tracker or the first node is off. Ends once some were tried and any member is known."""
+        node = self._driver.node
+        assert node is not None and node.gossip is not None
+        tried = random.sample(earlier, len(earlier))
+        for attempt, address in enumerate(itertools.cycle(tried), 1):
+            await asyncio.sleep(EARLIER_PAUSES.pause_s(1 + attempt // EARLIER_TRIED))
+            living = {(member.host, member.port) for member in node.gossip.members()}
+            has_seed = node.gossip.me.sponsor or not living.isdisjoint(self._resolved())
+            if has_seed or (living and attempt > min(len(tried), EARLIER_TRIED)):
+                return
+            if address not in living:
+                self._driver.tell(SeedReturned(*address))
 
     async def watch_address(self, listen: Address, port: Port) -> None:
         """Tell the node and its port when the address of this machine changes; runs until
