@@ -30,14 +30,12 @@ from strew.discovery.announce.protocol import Peer
 from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
-from strew.fleet_key import FleetKey, Role
 from strew.packing import records
 from strew.protocol import codec, streams
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import Have, Join, PeerId, PlanMember, Request, swarm_key_of
 from strew.protocol.packing import Form, OfferedBase, Unpacks
 from strew.protocol.publication import Publication
-from strew.security.access import signing
 from strew.security.certificates.authority import request_of
 from strew.security.certificates.identity import NODE_URI
 from strew.security.trust import dsse
@@ -338,9 +336,6 @@ def _telemetry() -> tuple[Telemetry, bytes]:
 
 def seeds() -> dict[str, list[bytes]]:
     """Valid inputs for each target."""
-    signer = signing.RequestKey.from_fleet_key(FleetKey(b"k" * 32), Role.NODE)
-    head = signing.sign(signer, "PUT", "/", b"", "0" * 32, bytes(16))
-    heads = (signing.SIGNATURE_INPUT, signing.CONTENT_DIGEST, signing.SIGNATURE)
     tokens = ("s.1798000000." + "0" * 64, f"{'0' * 16}.{'A' * 43}")
     announce = announces.Announce(
         node=NODE,
@@ -428,9 +423,7 @@ def seeds() -> dict[str, list[bytes]]:
             msgspec.json.encode(TAKEN_BACK),
         ],
         "quantities": [b"100M", b"1.5 Gbit", b"10m30s", b"unlimited", b"127.0.0.1:7300", b"app:*"],
-        "signature": [
-            "\n".join((*(head[name] for name in heads), token)).encode() for token in tokens
-        ],
+        "bearer": [token.encode() for token in tokens],
         "ranges": [b"\0\0\0\x01\0bytes=" + rest for rest in (b"0-9", b"5-", b"-7", b"0-1,4-5")],
         "recording": [recording],
         "references": [

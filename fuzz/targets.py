@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 from cryptography import x509
+from strew.security.fleet_state import TOKENS_FILE
 
 from fuzz import seeds
 from fuzz.streams import streams
@@ -64,13 +65,14 @@ from strew.net.links.handshake import Handshake
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.publication import Publication
-from strew.security.access import signing
+from strew.protocol_number import PROTOCOL
 from strew.security.access.joining import ChallengeRequest, JoinRequest
-from strew.security.access.tokens import is_token, parse_token
+from strew.security.access.tokens import Fault, is_token, parse_token
 from strew.security.certificates.authority import Authority, request_of
+from strew.security.certificates.identity import Certified
+from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import certified_by, certified_by_der
 from strew.security.credentials import Credentials
-from strew.security.fleet_state import TOKENS_FILE
 from strew.security.trust import dsse
 from strew.security.trust.anchors import PublicKey, parse_anchor
 from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem
@@ -104,6 +106,7 @@ NODE = "0" * 32
 NONCE = b"n" * 32
 
 MEMBER = member_key(KEY).public
+KEYRING = Keyring(Authority.of_key(KEY).in_memory(Certified(NODE)))
 
 _PUBLICATION = msgspec.json.Decoder(Publication)
 _PUBLICATIONS = msgspec.json.Decoder(list[Publication])
@@ -172,12 +175,12 @@ def packed_chunk(data: bytes) -> None:
 
 
 def handshake(data: bytes) -> None:
-    """The first bytes of a peer without the fleet key: the handshake must never succeed."""
+    """The first bytes of a peer: the handshake succeeds only with a Hello of this protocol."""
     hello = codec.Hello(1, NODE, "e", "", "control", 1, "", NONCE)
-    listener = Handshake(KEY, hello, lambda theirs: hello)
+    listener = Handshake(hello, lambda theirs: hello)
     with contextlib.suppress(StrewError):
         listener.feed(codec.PREFACE + data)
-    assert not listener.done
+    assert not listener.done or (listener.peer and listener.peer.protocol == PROTOCOL)
     with contextlib.suppress(ProtocolError):
         decoded = codec.decode_hello(data)
         assert codec.decode_hello(codec.encode_hello(decoded)) == decoded
@@ -187,7 +190,7 @@ def rows(data: bytes) -> None:
     """The rows of another tracker, and the reports made of them."""
     with contextlib.suppress(ProtocolError):
         message = sharing.decode(data, sharing.Rows)
-        tracker = Tracker(MemoryState(), FleetKey(b"k" * 32), lambda: 2e9, random.Random(1))
+        tracker = Tracker(MemoryState(), KEYRING, lambda: 2e9, random.Random(1))
         tracker.exchange.may_be_tracker = lambda _: True
         session = tracker.exchange.receive(message, "10.0.0.2")
         tracker.exchange.receive(msgspec.structs.replace(message, session=session), "10.0.0.2")
@@ -305,18 +308,15 @@ def exchange(data: bytes) -> None:
 
 
 def sealed(data: bytes) -> None:
-    """A raw datagram: without the fleet key it is never accepted."""
+    """A raw datagram: without the shared key it is never accepted."""
     assert isinstance(DatagramCipher(KEY).open(data, 0.0), DatagramFault)
 
 
-def signature(data: bytes) -> None:
-    """The credentials in a request's head: three headers of a signature, and a bearer token."""
-    texts = data.decode("utf-8", "surrogateescape").split("\n")
-    named = (signing.SIGNATURE_INPUT, signing.CONTENT_DIGEST, signing.SIGNATURE)
-    found = signing.read("PUT", "/", dict(zip(named, texts, strict=False)))
-    assert found is None or len(found.digest) == len(found.mac) == 32
-    assert found is None or not found.proves(NONCE)
-    Credentials(KEY).bearer(texts[-1])
+def bearer(data: bytes) -> None:
+    """A bearer token, and the token in an address: none is accepted that nobody has made."""
+    text, credentials = data.decode("utf-8", "surrogateescape"), Credentials(KEYRING)
+    assert isinstance(credentials.bearer(text), Fault)
+    assert isinstance(credentials.address(text, seeds.ARTIFACT, lambda _: 0.0), Fault)
 
 
 def table(data: bytes) -> None:
@@ -587,7 +587,7 @@ TARGETS: dict[str, Target] = {
         rows,
         sealed,
         settings,
-        signature,
+        bearer,
         streams,
         table,
         telemetry,

@@ -115,17 +115,6 @@ def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 
 @pytest.fixture
-def plain_http(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The clients in this process use no TLS, so that a test can answer or read their requests."""
-    from strew.api.client.negotiating import Channel, Negotiator
-
-    async def plain(*_: object) -> Channel:
-        return Channel()
-
-    monkeypatch.setattr(Negotiator, "channel", plain)
-
-
-@pytest.fixture
 def measured(record_property: Callable[[str, object], None]) -> Measured:
     """Note a figure beside its promise; all are listed when the run ends."""
 

@@ -21,7 +21,8 @@ from strew.errors import UnavailableError
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from tests.agent.roles import running_node, running_tracker
+from tests.agent.roles import running_node, running_tracker, with_key
+from tests.support.keyrings import keyring_of
 from tests.support.node_settings import KEY, settings_in
 
 WITHIN_S = 90.0
@@ -41,7 +42,7 @@ async def member(
     own: Settings = msgspec.structs.replace(settings_in(folder), **settings)
     disk = store(folder)
     try:
-        with open_trusting(own, KEY, folder, publishes=into is None) as trusting:
+        with open_trusting(with_key(own, KEY), folder, publishes=into is None) as trusting:
             addresses = tuple(Address(*seed.address) for seed in seeds)
             async with running_node(own, disk, KEY, trusting, addresses) as agent:
                 yield agent
@@ -55,7 +56,7 @@ async def serving(folder: Path, **settings: Any) -> AsyncIterator[Process]:
     own = msgspec.structs.replace(settings_in(folder), **settings)
     disk = DiskStore(folder)
     try:
-        with open_trusting(own, KEY, folder, publishes=True) as trusting:
+        with open_trusting(with_key(own, KEY), folder, publishes=True) as trusting:
             async with running_tracker(own, disk, KEY, trusting) as agent:
                 yield agent
     finally:
@@ -67,7 +68,7 @@ async def push(origin: Process, path: Path, reference: str) -> Publication:
     store = DiskStore(path.with_name(f"store of {reference}".replace("/", " ")))
     manifest = store.ingest(path)
     publisher_settings = settings_in(path.with_name("publisher"))
-    async with open_guest(publisher_settings, store, KEY) as publisher:
+    async with open_guest(publisher_settings, store, keyring_of()) as publisher:
         await origin.artifacts.receive(manifest, publisher.address).finished
     store.close()
     client = origin.trackers.client(origin.trackers.names[0])

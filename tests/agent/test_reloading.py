@@ -16,7 +16,7 @@ from strew.errors import ConfigurationError
 from strew.security.trust.anchors import Anchor
 from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
-from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
+from tests.agent.gossiping_fleet import content, matching, member, publish, until, write
 from tests.agent.limits import change, check_a_new_limit
 from tests.end_to_end.transfers.reports import report_at
 from tests.security.trust.makers import ALICE
@@ -251,10 +251,10 @@ async def test_a_hook_is_ended_after_a_timeout_that_was_changed_alone(tmp_path: 
 
 
 @pytest.mark.guard("Signed versions")
-def test_profile_strict_keeps_its_last_trusted_key(tmp_path: Path) -> None:
+def test_a_hand_made_certificate_keeps_its_last_trusted_key(tmp_path: Path) -> None:
     anchors = (Anchor(ALICE.public),)
-    settings = structs.replace(settings_in(tmp_path), profile="strict", trust=anchors)
-    trusting = trusting_of(settings, KEY)
+    settings = structs.replace(settings_in(tmp_path), tls_cert=tmp_path / "own.pem", trust=anchors)
+    trusting = trusting_of(settings)
     with pytest.raises(ConfigurationError, match="needs a trusted key"):
         trusting.apply(structs.replace(settings, trust=()))
     assert trusting.trust.anchors == anchors

@@ -1,17 +1,20 @@
 """The two daemons that all bad input of this folder is given to, and whether it harmed them."""
 
+import base64
 import contextlib
 import http.client
 import json
 import random
 import select
 import socket
+import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from strew.content.manifest import Manifest
 from strew.fleet_key import FleetKey
+from tests.support.keyrings import keyring_of
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, until
 
@@ -23,6 +26,9 @@ LAST_BYTES = 1000
 
 UNANSWERED_S = 0.5
 """What is not answered so soon waits for more."""
+
+MEMBER = "b" * 32
+"""The id of the machine that the tests speak for."""
 
 FILE_BYTES = 700_000
 """Some chunks: what is asked for in parts has parts."""
@@ -49,6 +55,7 @@ class Daemons:
         self.node = node
         self.manifest = manifest
         self.file = file
+        self.read_token = fleet.token("read")
         self.content = file.read_bytes()
         self.names = self.fleet.api.json("names")
         self.ports = {"serve": int(fleet.at.rpartition(":")[2]), "node": node.port}
@@ -65,13 +72,14 @@ class Daemons:
         """Path of the published file over HTTP."""
         return f"/files/{self.manifest.id}/{self.file.name}"
 
-    def bearer(self, role: str = "node") -> str:
-        token = {
-            "read": self.key.viewer_token,
-            "node": self.key.node_token,
-            "publish": self.key.publish_token,
-        }[role]()
-        return f"Bearer {token}"
+    @property
+    def shared_key(self) -> FleetKey:
+        """The key of datagrams."""
+        return FleetKey(base64.b64decode(self.fleet.api.post("readers", {})["shared"]["secret"]))
+
+    def tls(self, role: str = "node", node: str = MEMBER) -> ssl.SSLContext:
+        """A context that shows the certificate of a machine, or of a publisher."""
+        return keyring_of(node if role == "node" else "", of=self.key).client
 
     def ask(
         self,
@@ -81,29 +89,37 @@ class Daemons:
         body: bytes | None = None,
         *,
         role: str = "node",
+        node: str = MEMBER,
         **headers: str,
     ) -> Answer:
-        """One well-formed request to `serve` or `node`, whatever is in it."""
-        given = {"Authorization": self.bearer(role)} if role else {}
+        """One well-formed request to `serve` or `node`, whatever is in it. Without a `role` it
+        shows no credential."""
+        given = {"Authorization": f"Bearer {self.read_token}"} if role == "read" else {}
         given |= {name.replace("_", "-"): value for name, value in headers.items()}
-        connection = http.client.HTTPConnection("127.0.0.1", self.ports[daemon], timeout=PATIENCE_S)
+        address = "127.0.0.1", self.ports[daemon]
+        connection = http.client.HTTPConnection(*address, timeout=PATIENCE_S)
+        if role in ("node", "publish"):
+            tls = self.tls(role, node)
+            connection = http.client.HTTPSConnection(*address, timeout=PATIENCE_S, context=tls)
         with contextlib.closing(connection):
             connection.request(method, path, body, given)
             answer = connection.getresponse()
             found = {name.lower(): value for name, value in answer.getheaders()}
             return Answer(answer.status, found, answer.read())
 
-    def say(self, daemon: str, data: bytes) -> Answer:
-        """Send bytes as they are, and nothing after them; the first answer to them.
+    def say(self, daemon: str, data: bytes, role: str = "") -> Answer:
+        """Send bytes as they are, and nothing after them; the first answer to them. With a `role`
+        they travel inside TLS, with its certificate.
 
         The end of the bytes is shown only after a while: who has closed its side gets no answer.
         """
         address = ("127.0.0.1", self.ports[daemon])
-        with socket.create_connection(address, timeout=PATIENCE_S) as connection:
+        connection = socket.create_connection(address, timeout=PATIENCE_S)
+        with self.tls(role).wrap_socket(connection) if role else connection as connection:
             try:
                 connection.sendall(data)
                 if not select.select([connection], [], [], UNANSWERED_S)[0]:
-                    connection.shutdown(socket.SHUT_WR)
+                    socket.socket.shutdown(connection, socket.SHUT_WR)  # TLS goes on reading
             except OSError:
                 pass  # refused before all of it was sent: the answer may be there all the same
             return _answer_on(connection)
@@ -137,7 +153,7 @@ class Daemons:
 @contextlib.contextmanager
 def running_daemons(folder: Path, *flags: str) -> Iterator[Daemons]:
     """Start them with something published; ends with a publication that must still go through."""
-    with Fleet(folder, *flags) as fleet:
+    with Fleet(folder, *flags, with_key=True) as fleet:
         node = fleet.node("node", *flags)
         fleet.knows("node")
         file = make_file(folder / "app.bin", seed=1)
@@ -166,7 +182,7 @@ def _answer_on(connection: socket.socket) -> Answer:
             answer.begin()
             headers = {name.lower(): value for name, value in answer.getheaders()}
             return Answer(answer.status, headers, answer.read())
-    except (http.client.HTTPException, ConnectionError):
+    except (http.client.HTTPException, ConnectionError, ssl.SSLError):
         return Answer(0)
 
 

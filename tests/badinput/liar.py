@@ -9,8 +9,7 @@ from collections.abc import Callable, Iterator
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew.protocol_number import HEADER, OWN
-from strew.security.access.signing import REPLAY_NONCE
-from strew.security.certificates import derived
+from tests.support.keyrings import keyring_of
 
 ROOM_S = 20.0
 """Nobody is answered for longer; a client that hangs fails its own test before."""
@@ -32,10 +31,8 @@ class Liar:
 
     def __init__(self, key: FleetKey, answers: dict[str, Answer]) -> None:
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        derived.with_ed25519(key).pem.load_into(self._tls)
-        # what it takes to be sent signed requests
-        healthz = answered(200, head=f"{REPLAY_NONCE}: {'0' * 32}\r\n")
-        self.answers: dict[str, Answer] = {"/healthz": healthz} | answers
+        keyring_of("f0" * 16, is_issuer=True, of=key).files.load_into(self._tls)
+        self.answers: dict[str, Answer] = {"/healthz": answered(200)} | answers
         self.requests: list[str] = []
         self._server = socket.create_server(("127.0.0.1", 0), backlog=64)
         self.address = Address("127.0.0.1", self._server.getsockname()[1])

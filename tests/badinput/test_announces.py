@@ -1,12 +1,13 @@
 """Announces that no honest node makes."""
 
 import json
+import re
 from typing import Any
 
 import pytest
 
 from strew.discovery.announce.protocol import FOLLOWS_MAX, HOLDINGS_MAX, WANTS_MAX
-from tests.badinput.daemons import Answer, Daemons, refused
+from tests.badinput.daemons import MEMBER, Answer, Daemons, refused
 
 ANNOUNCE = "/api/v1/announce"
 ID = "blake3:" + "7" * 64
@@ -20,7 +21,9 @@ def node_id(number: int) -> str:
 
 
 def announced(daemons: Daemons, announce: dict[str, Any]) -> Answer:
-    return daemons.ask("serve", "POST", ANNOUNCE, json.dumps(announce).encode())
+    node = str(announce.get("node"))
+    node = node if re.fullmatch("[0-9a-f]{32}", node) else MEMBER
+    return daemons.ask("serve", "POST", ANNOUNCE, json.dumps(announce).encode(), node=node)
 
 
 def left(daemons: Daemons, number: int) -> None:

@@ -144,7 +144,7 @@ def test_another_fleets_datagram_is_not_answered(
 def test_a_datagram_is_taken_once_and_only_as_it_was_encrypted(
     daemons: Daemons, outsider: Outsider, daemon: str
 ) -> None:
-    cipher = DatagramCipher(daemons.key)
+    cipher = DatagramCipher(daemons.shared_key)
     encrypted = cipher.encrypt(Label.GOSSIP, encode(Ping(member(outsider), 7)))
     damaged = encrypted[:-1] + bytes([encrypted[-1] ^ 1])
     tags = dropped(daemons, daemon, "tag")
@@ -189,7 +189,9 @@ def test_what_is_encrypted_and_breaks_a_rule_is_counted(
 ) -> None:
     message = bad_messages(member(outsider))[name]
     before = dropped(daemons, daemon, "malformed")
-    outsider.send(daemons, daemon, DatagramCipher(daemons.key).encrypt(Label.GOSSIP, message))
+    outsider.send(
+        daemons, daemon, DatagramCipher(daemons.shared_key).encrypt(Label.GOSSIP, message)
+    )
     until(lambda: dropped(daemons, daemon, "malformed") > before, "the message to be counted")
 
 
@@ -202,7 +204,9 @@ def test_a_rumour_that_one_is_dead_is_refuted(daemons: Daemons, outsider: Outsid
         now = me_of(daemons, "node").incarnation
         claim = Member(me.id, me.host, me.port, incarnation=now, state=state, by="c" * 32)
         tidings = encode(Tidings(member(outsider), (claim,)))
-        outsider.send(daemons, "node", DatagramCipher(daemons.key).encrypt(Label.GOSSIP, tidings))
+        outsider.send(
+            daemons, "node", DatagramCipher(daemons.shared_key).encrypt(Label.GOSSIP, tidings)
+        )
         until(lambda old=now: me_of(daemons, "node").incarnation > old, "the rumour to be refuted")
     assert me_of(daemons, "node").state == MemberState.ALIVE
     nodes = json.loads(daemons.ask("serve", "GET", "/api/v1/gossip/nodes").body)

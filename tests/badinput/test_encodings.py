@@ -8,11 +8,9 @@ from pathlib import Path
 import pytest
 
 from strew.client.copy.host_files import read_hosts
-from strew.client.machine.key_lookup import read_key
 from strew.client.tickets.ticket import read_reference
 from strew.content.image import parse_image
 from strew.errors import CallerError, UsageError
-from strew.fleet_key import FleetKey
 from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.sources.http.authorities import read_authorities
 from strew.mirrors.sources.http.netrc import login_for
@@ -51,7 +49,6 @@ FILES: dict[str, tuple[str, Callable[[Path], object], object]] = {
     "config.toml": ('zone = "a"', zone_in, "a"),
     "typed.key": (KEY, lambda path: read_fleet_key(str(path)), KEY),
     "fleet.key": (KEY, key_of_unit, KEY),
-    "kept.key": (KEY, read_key, FleetKey.parse(KEY)),
     "token": (TOKEN, lambda path: read_token(str(path)), TOKEN),
     "admin.token": (TOKEN, vault.read_token, TOKEN),
     "state.url": (DATABASE, lambda path: read_database(str(path)), DATABASE),

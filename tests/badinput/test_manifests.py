@@ -29,11 +29,8 @@ def test_a_broken_manifest_is_refused_where_it_is_uploaded(daemons: Daemons, nam
     for daemon, path in requests:
         if len(raw) > MANIFEST_BYTES_MAX:
             # refused by its length alone, of which the head tells
-            head = (
-                f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(raw)}\r\n"
-                f"Authorization: {daemons.bearer('publish')}\r\n\r\n"
-            )
-            refused(daemons.say(daemon, head.encode()), 413)
+            head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(raw)}\r\n\r\n"
+            refused(daemons.say(daemon, head.encode(), "publish"), 413)
             continue
         problem = refused(daemons.ask(daemon, "PUT", path, raw, role="publish"), 422)
         assert problem["code"] == "integrity" and rule in str(problem["detail"])

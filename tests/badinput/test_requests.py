@@ -45,8 +45,8 @@ def test_a_host_that_is_not_ours_is_refused_on_each_route(
 ) -> None:
     lines = "".join(f"Host: {host}\r\n" for host in hosts)
     for path in (f"{V1}/nodes", "/healthz", "/no-such-route", daemons.files):
-        head = f"GET {path} HTTP/1.1\r\n{lines}Authorization: {daemons.bearer()}\r\n\r\n"
-        answer = daemons.say(daemon, head.encode())
+        head = f"GET {path} HTTP/1.1\r\n{lines}\r\n"
+        answer = daemons.say(daemon, head.encode(), "node")
         if statuses == (421,):
             refused(answer, 421)
         else:
@@ -117,11 +117,8 @@ LENGTHS = {
 @pytest.mark.parametrize("name", LENGTHS)
 def test_a_length_that_is_none_is_refused(daemons: Daemons, daemon: str, name: str) -> None:
     smuggled = f"GET {V1}/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    head = (
-        f"PUT {V1}/names/app/1 HTTP/1.1\r\nHost: localhost\r\n{LENGTHS[name]}"
-        f"Authorization: {daemons.bearer('publish')}\r\n\r\n"
-    )
-    answer = daemons.say(daemon, (head + "0\r\n\r\n" + smuggled).encode())
+    head = f"PUT {V1}/names/app/1 HTTP/1.1\r\nHost: localhost\r\n{LENGTHS[name]}\r\n"
+    answer = daemons.say(daemon, (head + "0\r\n\r\n" + smuggled).encode(), "publish")
     closed_or(answer, 400, 413, 501)
 
 
@@ -133,11 +130,8 @@ def test_a_length_that_is_none_is_refused(daemons: Daemons, daemon: str, name: s
 def test_a_body_that_is_badly_chunked_is_refused(
     daemons: Daemons, daemon: str, body: bytes
 ) -> None:
-    head = (
-        f"PUT {V1}/names/app/1 HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n"
-        f"Authorization: {daemons.bearer('publish')}\r\n\r\n"
-    )
-    closed_or(daemons.say(daemon, head.encode() + body), 400, 413)
+    head = f"PUT {V1}/names/app/1 HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+    closed_or(daemons.say(daemon, head.encode() + body, "publish"), 400, 413)
 
 
 @at_both
@@ -145,9 +139,9 @@ def test_a_body_that_ends_early_changes_nothing(daemons: Daemons, daemon: str) -
     body = json.dumps({"artifact": daemons.manifest.id}).encode()
     head = (
         f"PUT {V1}/names/early/1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body) + 9}\r\n"
-        f"Authorization: {daemons.bearer('publish')}\r\n\r\n"
+        f"\r\n"
     )
-    closed_or(daemons.say(daemon, head.encode() + body), 400)
+    closed_or(daemons.say(daemon, head.encode() + body, "publish"), 400)
     assert daemons.ask(daemon, "GET", f"{V1}/names/early/1").status == 404
 
 
@@ -184,7 +178,7 @@ def test_a_wrong_token_opens_nothing(daemons: Daemons, daemon: str, credential: 
 def test_a_token_of_another_role_is_not_enough(daemons: Daemons, daemon: str) -> None:
     refused(daemons.ask(daemon, "PUT", f"{V1}/names/app/1", b"{}", role="read"), 403)
     refused(daemons.ask(daemon, "PUT", f"{V1}/names/app/1", b"{}", role="node"), 403)
-    refused(daemons.ask(daemon, "POST", f"{V1}/transfers", b"{}", role="publish"), 403)
+    refused(daemons.ask(daemon, "POST", f"{V1}/transfers", b"{}", role="read"), 403)
 
 
 @at_both
@@ -397,12 +391,9 @@ def test_an_upload_from_no_port_is_refused(daemons: Daemons, daemon: str, port: 
 @at_both
 @pytest.mark.parametrize("path", [f"{V1}/names/app/1", f"{V1}/artifacts/{ZEROS}/manifest"])
 def test_a_body_over_the_limit_is_refused(daemons: Daemons, daemon: str, path: str) -> None:
-    head = (
-        f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {1 << 40}\r\n"
-        f"Authorization: {daemons.bearer('publish')}\r\n\r\n"
-    )
+    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {1 << 40}\r\n\r\n"
     if daemon == "serve" or "names" in path:
-        refused(daemons.say(daemon, head.encode()), 413)
+        refused(daemons.say(daemon, head.encode(), "publish"), 413)
 
 
 @pytest.mark.slow
@@ -412,9 +403,9 @@ def test_a_body_that_grows_when_it_is_unpacked_is_refused(daemons: Daemons, daem
     bomb = gzip.compress(bytes(64 << 20))
     head = (
         f"PUT {V1}/names/app/1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(bomb)}\r\n"
-        f"Content-Encoding: gzip\r\nAuthorization: {daemons.bearer('publish')}\r\n\r\n"
+        f"Content-Encoding: gzip\r\n\r\n"
     )
-    refused(daemons.say(daemon, head.encode() + bomb), 400, 413, 415)
+    refused(daemons.say(daemon, head.encode() + bomb, "publish"), 400, 413, 415)
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,6 @@ FILES: dict[str, tuple[bytes, str]] = {
     "half of UTF-16": ("zone = 'ä'".encode("utf-16")[:-1], "not a text file in UTF-8"),
     "deep lists": (b"follow = " + b"[" * 20_000, "nested too deeply"),
     "more than 1 MiB": (b"# " + b"x" * (1 << 20), "larger than"),
-    "a profile that is none": (b"profile = 'paranoid'", "not one of shared-key, strict"),
     "a bad pattern": (b"follow = ['app *']", "pattern"),
 }
 

@@ -80,7 +80,7 @@ def race_with_liars(races: Races, kind: str) -> float:
     fleet = races.fleet
     manifest = races.stage()
     at = parse_address(fleet.at)
-    liars = [KINDS[kind](fleet.key, at, manifest, seed) for seed in range(LIARS)]
+    liars = [KINDS[kind](fleet.keyring, at, manifest, seed) for seed in range(LIARS)]
     failures = {m.name: m.api.metric("strew_chunk_verify_failures_total") for m in races.machines}
     victims = {m.api.json("node")["id"]: Address("127.0.0.1", m.port) for m in races.machines}
     for liar in liars:

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from strew.content.digest import ArtifactId
-from strew.fleet_key import FleetKey
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import BRIDGE, SWITCH, Bench, Host, open_bench
@@ -34,9 +33,9 @@ def bench_of(machines: int, folder: Path, rate_bytes_per_s: int | None = None) -
 class Inside(Api):
     """The API of a process, asked from its own machine: also while that is cut off."""
 
-    def __init__(self, host: Host, port: int, key: FleetKey) -> None:
-        super().__init__(port, key)
-        self._root = f"http://{host.address}:{port}"
+    def __init__(self, host: Host, port: int, data: Path) -> None:
+        super().__init__(port, data)
+        self._root = f"https://{host.address}:{port}"
         self._namespace = host.namespace
 
     def bytes(self, path: str, data: bytes | None = None) -> bytes:
@@ -53,7 +52,7 @@ class Machines(Fleet):
         self._hosts = {host.address: host for host in bench.hosts}
 
     def api_of(self, machine: Machine) -> Api:
-        return Inside(self._hosts[machine.host], machine.port, self.key)
+        return Inside(self._hosts[machine.host], machine.port, machine.data)
 
     def on(self, number: int) -> dict[str, Any]:
         """Where to start a process."""

@@ -18,12 +18,12 @@ from functools import partial
 import aiohttp
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.errors import StrewError
-from strew.fleet_key import FleetKey
 from strew.protocol.codec import SLICE_BYTES_MAX, TYPE_CHUNK, ChunkHeader, pack_chunk_header
 from strew.protocol.messages import (
     BadChunk,
@@ -38,6 +38,7 @@ from strew.protocol.messages import (
     Wire,
     swarm_key_of,
 )
+from strew.security.certificates.keyring import Keyring
 from tests.faults.wire import Link, WirePeer
 
 OFFER_EVERY_S = 0.1
@@ -60,18 +61,20 @@ class Liar:
     fetches = False
     """It says that it lacks everything, so that chunks are pushed to it."""
 
-    def __init__(self, key: FleetKey, tracker: Address, manifest: Manifest, seed: int) -> None:
+    def __init__(
+        self, keyring_of: Callable[[str], Keyring], tracker: Address, manifest: Manifest, seed: int
+    ) -> None:
         self.rng = random.Random(seed)
         self.manifest = manifest
         self.swarm = swarm_key_of(manifest.id)
-        self.peer = WirePeer(key, self._linked)
+        self.peer = WirePeer(keyring_of, self._linked)
         self.bad: Counter[str] = Counter()
         """By victim: its complaints of a wrong digest."""
         self.victims: dict[str, Address] = {}
         """By id: nodes that it dials although the tracker has not named them."""
         self.links = 0
         self.requests = 0
-        self._key = key
+        self._tls = Negotiator(keyring_of(self.peer.id))
         self._tracker = tracker
         self._linked_to: set[str] = set()
 
@@ -81,7 +84,7 @@ class Liar:
         for node, address in self.victims.items():
             self.peer.spawn(self._haunt(node, address.host, address.port))
         async with aiohttp.ClientSession() as session:
-            client = NodeClient(session, self._tracker, self._key)
+            client = NodeClient(session, self._tracker, tls=self._tls)
             while True:
                 with contextlib.suppress(StrewError):
                     handout = await client.announce(self._announce())
@@ -272,8 +275,10 @@ class Drip(Liar):
     """Sends what it is asked for, a byte a second. A machine that follows a plan asks for nothing,
     so a chunk that it lacks is sent to it as if in a stream."""
 
-    def __init__(self, key: FleetKey, tracker: Address, manifest: Manifest, seed: int) -> None:
-        super().__init__(key, tracker, manifest, seed)
+    def __init__(
+        self, keyring_of: Callable[[str], Keyring], tracker: Address, manifest: Manifest, seed: int
+    ) -> None:
+        super().__init__(keyring_of, tracker, manifest, seed)
         self._requested_s: dict[tuple[str, int], float] = {}
         self._arrived_s: dict[tuple[str, int], float] = {}
 

@@ -16,7 +16,6 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.ports.port import PEER_CONNECTIONS_MAX
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
@@ -25,8 +24,8 @@ from strew.protocol.codec import (
     TYPE_BREAK,
     TYPE_CHUNK,
     TYPE_HELLO,
-    TYPE_PROOF,
     ChunkHeader,
+    Hello,
     encode,
     encode_hello,
     frame,
@@ -34,7 +33,6 @@ from strew.protocol.codec import (
 )
 from strew.protocol.messages import Have, Join, Nack, Request, Wire, swarm_key_of
 from strew.protocol_number import PROTOCOL
-from strew.security.certificates.keyring import Keyring
 from tests.faults.wire import Link, WirePeer
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
@@ -61,7 +59,7 @@ class Table:
         """Link with the node as a new member, and do something there; the member's id."""
 
         async def run() -> str:
-            peer = WirePeer(self.fleet.key, _nothing)
+            peer = WirePeer(self.fleet.keyring, _nothing)
             link = await peer.dial("127.0.0.1", self.machine.port)
             try:
                 await course(link)
@@ -116,9 +114,11 @@ def table(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Table]:
 # --- before the handshake has ended --------------------------------------------------------------
 
 
+STRANGER = "5" * 32
+
+
 def _hello(version: int = PROTOCOL, **fields: object) -> bytes:
-    peer = WirePeer(FleetKey(bytes(SECRET_BYTES)), _nothing)
-    hello = peer.hello("ab", "control", version)
+    hello = Hello(version, STRANGER, "e" * 16, "ab", "control", 0, "", bytes(32))
     return encode_hello(msgspec.structs.replace(hello, **fields))
 
 
@@ -130,10 +130,7 @@ STRANGE = {
     "a port out of range": frame(TYPE_HELLO, _hello(port=70_000)),
     "a nonce of one byte": frame(TYPE_HELLO, _hello(nonce=b"x")),
     "a long zone": frame(TYPE_HELLO, _hello(zone="z" * 65)),
-    "two hellos": frame(TYPE_HELLO, _hello()) * 2,
-    "a proof of nothing": frame(TYPE_PROOF, bytes(32)),
-    "a wrong proof": frame(TYPE_HELLO, _hello()) + frame(TYPE_PROOF, bytes(32)),
-    "a proof of another length": frame(TYPE_HELLO, _hello()) + frame(TYPE_PROOF, b"x"),
+    "the id of another": frame(TYPE_HELLO, _hello(node="6" * 32)),
     "a frame of 4 GiB": b"\xff\xff\xff\xff\x01" + bytes(4096),
     "a frame of no bytes": bytes(5),
     "a hello over the limit": frame(TYPE_HELLO, bytes(2000)),
@@ -146,9 +143,9 @@ STRANGE = {
 @pytest.mark.parametrize("case", STRANGE)
 def test_who_does_not_prove_itself_is_hung_up_on(table: Table, case: str) -> None:
     async def course() -> None:
-        keyring = Keyring(table.fleet.key)
+        keyring = table.fleet.keyring(STRANGER)
         reader, writer = await asyncio.open_connection(
-            "127.0.0.1", table.machine.port, ssl=keyring.client, server_hostname=keyring.server_name
+            "127.0.0.1", table.machine.port, ssl=keyring.client
         )
         writer.write(PREFACE + STRANGE[case])
         try:
@@ -304,7 +301,7 @@ def test_half_a_frame_and_half_a_chunk_then_silence_hold_nobody_up(
 @pytest.mark.guard("invariant 11")
 def test_one_member_has_no_more_than_its_connections(table: Table) -> None:
     async def course() -> None:
-        peer = WirePeer(table.fleet.key, _nothing)
+        peer = WirePeer(table.fleet.keyring, _nothing)
         kept = [
             await peer.dial_one("127.0.0.1", table.machine.port, f"{session:x}", "control")
             for session in range(2 * PEER_CONNECTIONS_MAX)

@@ -19,7 +19,6 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Handout, Peer, decode_announce, encode
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.peers import FAILURES_MAX, RETRY
-from strew.security.access.signing import REPLAY_NONCE
 from strew.security.certificates.keyring import Keyring
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
@@ -220,8 +219,8 @@ class Liar:
 
     LIES_EVERY_S = 1.0
 
-    def __init__(self, key: FleetKey, strangers: Sequence[int]) -> None:
-        self._tls = Keyring(key).server
+    def __init__(self, keyring: Keyring, strangers: Sequence[int]) -> None:
+        self._tls = keyring.server
         self.announces: dict[str, int] = {}
         self.lies = 0
         self._strangers = [Peer(_anybody(), "127.0.0.1", port, complete=True) for port in strangers]
@@ -242,17 +241,12 @@ class Liar:
     async def _start(self) -> None:
         app = web.Application()
         app.on_response_prepare.append(tell_protocol)
-        app.add_routes(
-            [web.post("/api/v1/announce", self._announce), web.get("/healthz", self._healthz)]
-        )
+        app.add_routes([web.post("/api/v1/announce", self._announce)])
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
         site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=self._tls)
         await site.start()
         self.at = "{}:{}".format(*self._runner.addresses[0][:2])
-
-    async def _healthz(self, _request: web.Request) -> web.Response:
-        return web.Response(headers={REPLAY_NONCE: "0" * 32})
 
     async def _announce(self, request: web.Request) -> web.Response:
         announce = decode_announce(await request.read())
@@ -271,11 +265,7 @@ class Liar:
             seen=0,
             peers={wanted: tuple(named) for wanted in (*announce.wants, *fetched)},
         )
-        return web.Response(
-            body=encode(handout),
-            content_type="application/json",
-            headers={REPLAY_NONCE: "0" * 32},
-        )
+        return web.Response(body=encode(handout), content_type="application/json")
 
 
 def _anybody() -> Any:
@@ -299,7 +289,7 @@ def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
         # A node that follows a plan dials only a few of them, so the kinds take turns.
         kinds = zip((listener.port for listener in refusing), closed[:8], closed[8:], strict=True)
         ports = [foreign.port, *itertools.chain(*kinds)]
-        liar = ending.enter_context(Liar(fleet.key, ports))
+        liar = ending.enter_context(Liar(fleet.keyring(_anybody(), is_issuer=True), ports))
         nodes = start(fleet, [liar.at, honest.at], *NAMES[:3])
         fleet.all_know("honest", *NAMES[:3])
         file = make_file(tmp_path / "published/file", SIZE_BYTES)

@@ -376,7 +376,7 @@ def test_faults_during_many_publications_leave_nothing_behind(tmp_path: Path) ->
             with ExitStack() as stack:
                 if number % 5 == 1:
                     print("a liar:", kind := rng.choice(list(KINDS)))
-                    liar = KINDS[kind](fleet.key, parse_address(serve.at), manifest, number)
+                    liar = KINDS[kind](fleet.keyring, parse_address(serve.at), manifest, number)
                     stack.enter_context(Liars([liar]))
                 for node in rng.sample(nodes, rng.randrange(3)):
                     harm(node, rng)

@@ -70,7 +70,7 @@ def cut_often(fleet: Fleet, kind: str, cuts: int, rng: random.Random) -> list[Cu
     found: list[Cut] = []
     with mounted(image, disk):
         node = start(fleet, disk)
-        api = Api(int(node.event("listening")["port"]), fleet.key)
+        api = Api(int(node.event("listening")["port"]), fleet.keyring().client)
         version = floor = 0
         while len(found) < cuts:
             version += 1

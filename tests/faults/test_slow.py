@@ -91,7 +91,7 @@ def test_machines_that_stop_in_the_middle_hold_nobody_up(
 def test_a_byte_a_second_holds_nobody_up(races: Races) -> None:
     manifest = races.stage()
     at = parse_address(races.fleet.at)
-    drips = [Drip(races.fleet.key, at, manifest, seed) for seed in range(len(SLOW_NAMES))]
+    drips = [Drip(races.fleet.keyring, at, manifest, seed) for seed in range(len(SLOW_NAMES))]
     with Liars(drips):
         until_known(races.fleet, drips)
         took_s = races.finish(manifest.id, races.publish(manifest.id))

@@ -163,7 +163,7 @@ def test_the_victim_of_liars(case: Case, measured: Measured) -> None:
     fleet = case.fleet
     file = make_file(fleet.folder / "published/file", SIZE_BYTES)
     staged = fleet.push(file, "staged:1")
-    liars = [Wrong(fleet.key, parse_address(fleet.at), staged, seed) for seed in range(3)]
+    liars = [Wrong(fleet.keyring, parse_address(fleet.at), staged, seed) for seed in range(3)]
     with Liars(liars):
         until_known(fleet, liars)
         case.artifact = staged.id

@@ -16,10 +16,11 @@ from strew.protocol.publication import Publication, Signature
 from strew.security.trust.anchors import PublicKey
 from tests.discovery.announce.makers import facts
 from tests.discovery.gossip.makers import publication
+from tests.support.keyrings import KEY
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, until
 from tests.support.trees import make_file, same_bytes
-from tests.tracker.served import KEY, Served, manifest, served
+from tests.tracker.served import Served, manifest, served
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
 
@@ -102,7 +103,6 @@ def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
 
 
 @pytest.mark.guard("Signed versions")
-@pytest.mark.usefixtures("plain_http")
 async def test_a_tracker_that_forges_records_gives_a_node_nothing(
     fleet: Fleet, tmp_path: Path
 ) -> None:

@@ -1,4 +1,4 @@
-"""A peer of the wire that keeps no rule: it proves the fleet's key, and then says what it likes.
+"""A peer of the wire that keeps no rule: it shows its certificate, and then says what it likes.
 
 It uses strew's own TLS, handshake and frames, so that it is let in, and nothing else of a node:
 no store, no swarm, no port. Who uses it decides each byte that leaves.
@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Awaitable, Callable
 
 from strew.errors import ProtocolError, StrewError
-from strew.fleet_key import FleetKey
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.encryption.slice_cipher import TAG_BYTES, SliceDecryptor, SliceEncryptor
 from strew.net.links.handshake import Handshake
@@ -52,7 +51,7 @@ class _AnyFrames(SliceEncryptor):
 
 
 class Connection:
-    """One proven connection: its streams, and what came behind the last proof."""
+    """One proven connection: its streams, and what came behind the handshake."""
 
     def __init__(self, hello: Hello, secured: asyncio.Transport, rest: bytes) -> None:
         assert isinstance(secured, SecuredTransport) and secured.payload_secrets is not None
@@ -130,10 +129,12 @@ class Link:
 class WirePeer:
     """Listens and dials as a node does. `linked` is run for each link, as a task of its own."""
 
-    def __init__(self, key: FleetKey, linked: Callable[[Link], Awaitable[None]]) -> None:
+    def __init__(
+        self, keyring_of: Callable[[str], Keyring], linked: Callable[[Link], Awaitable[None]]
+    ) -> None:
         self.id = PeerId(secrets.token_hex(16))
         self.port = 0
-        self._key, self._keyring = key, Keyring(key)
+        self._keyring = keyring_of(self.id)
         self._linked = linked
         self._epoch = secrets.token_hex(8)
         self._halves: dict[tuple[str, str], Connection] = {}
@@ -191,22 +192,18 @@ class WirePeer:
             if not proven.done():
                 proven.set_exception(error)
 
-        handshake = Handshake(self._key, self.hello(session, channel))
+        handshake = Handshake(self.hello(session, channel))
         secured = SecuredTransport(
             self._keyring.client,
             HandshakeProtocol(handshake, True, established, failed),
             server_side=False,
-            server_name=self._keyring.server_name,
-            shared=self._keyring.all_derived,
         )
         await loop.create_connection(lambda: secured, host, port)
         return await proven
 
     def _called(self) -> SecuredTransport:
         mine, context = self.hello("", "control"), self._keyring.server
-        answer = Handshake(
-            self._key, mine, lambda theirs: self.hello(theirs.session, theirs.channel)
-        )
+        answer = Handshake(mine, lambda theirs: self.hello(theirs.session, theirs.channel))
         assert context is not None
         protocol = HandshakeProtocol(answer, False, self._proven, lambda error: None)
         return SecuredTransport(context, protocol, server_side=True)

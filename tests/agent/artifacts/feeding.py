@@ -23,7 +23,8 @@ from strew.errors import NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, serving, until
-from tests.support.node_settings import KEY, settings_in
+from tests.support.keyrings import keyring_of
+from tests.support.node_settings import settings_in
 
 DATA = random.Random(1).randbytes(3_000_000)
 HALF = len(DATA) // 2
@@ -152,7 +153,7 @@ async def check_a_folder(tmp_path: Path) -> None:
     source, store, target = Source(), DiskStore(tmp_path / "get"), tmp_path / "model"
     async with (
         serving(tmp_path / "origin") as origin,
-        open_guest(settings_in(tmp_path / "get"), store, KEY) as command,
+        open_guest(settings_in(tmp_path / "get"), store, keyring_of()) as command,
         origin.feeds.begin(Entry("model", "dir", 0o755), entries, cached=False) as feed,
     ):
         filling = asyncio.ensure_future(feed.fill(source.read))

@@ -28,6 +28,7 @@ from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.stores import named
 from tests.agent.roles import running_node
+from tests.support.keyrings import keyring_of
 from tests.support.node_settings import KEY, settings_in
 from tests.tracker.served import listening
 
@@ -63,7 +64,7 @@ async def test_a_fetch_that_is_abandoned_while_its_disk_is_at_work_leaves_nothin
         for seed in (1, 2)
     ]
     async with (
-        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, keyring_of()) as publisher,
         running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 
@@ -102,7 +103,7 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = theirs.ingest(tmp_path / "file")
     async with (
-        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, keyring_of()) as publisher,
         running_node(settings_in(tmp_path / "ours"), ours, KEY) as origin,
     ):
         transfer = origin.artifacts.receive(manifest, publisher.address)
@@ -125,14 +126,16 @@ async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(tmp_p
     ours.begin(manifest, None)
     ours.put(manifest.id, 0, theirs.read(manifest.id, 0))
     async with running_node(settings_in(tmp_path / "ours"), ours, KEY) as origin:
-        async with open_guest(settings_in(tmp_path / "none"), theirs, KEY) as gone:
+        async with open_guest(settings_in(tmp_path / "none"), theirs, keyring_of()) as gone:
             nobody = gone.address
         ended = origin.artifacts.receive(manifest, nobody)
         async with asyncio.timeout(90.0):
             with pytest.raises(UnavailableError):
                 await ended.finished
             assert origin.node is not None and not origin.node.participations
-            async with open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher:
+            async with open_guest(
+                settings_in(tmp_path / "theirs"), theirs, keyring_of()
+            ) as publisher:
                 again = origin.artifacts.receive(manifest, publisher.address)
                 await again.finished
         assert again.transfer.fetched_bytes == manifest.size_bytes - manifest.lengths[0]
@@ -164,15 +167,14 @@ class Holder:
 
 
 @pytest.mark.virtual
-@pytest.mark.usefixtures("plain_http")
 async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_has_it(
     tmp_path: Path,
 ) -> None:
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
-        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as first,
-        open_guest(settings_in(tmp_path / "ours"), ours, KEY) as second,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, keyring_of()) as first,
+        open_guest(settings_in(tmp_path / "ours"), ours, keyring_of()) as second,
     ):
         origin = Holder(manifest)
         busy = Holder(manifest, to=Address("127.0.0.1", first.port.port))
@@ -189,13 +191,12 @@ async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_ha
         assert busy.queries == [f"{PORT}={second.port.port}&pack=1"]
 
 
-@pytest.mark.usefixtures("plain_http")
 async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
     """By a machine that has never heard of it."""
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
-        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as other,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, keyring_of()) as other,
         running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
         busy = Holder(manifest, to=Address("127.0.0.1", other.port.port))
@@ -217,7 +218,6 @@ class OddHolder(Holder):
         return web.Response(status=400, body=body, content_type=CONTENT_TYPE)
 
 
-@pytest.mark.usefixtures("plain_http")
 async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_others(
     tmp_path: Path,
 ) -> None:
@@ -239,7 +239,6 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
         assert transfer.manifest is not None and transfer.manifest.raw == manifest.raw
 
 
-@pytest.mark.usefixtures("plain_http")
 async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: Path) -> None:
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     store = DiskStore(tmp_path / "ours")
@@ -294,7 +293,7 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     old, new = [theirs.ingest(_write(tmp_path / f"{n}/file", b"%d" % n)) for n in (1, 2)]
     async with (
-        open_guest(settings_in(tmp_path / "theirs"), theirs, KEY) as publisher,
+        open_guest(settings_in(tmp_path / "theirs"), theirs, keyring_of()) as publisher,
         running_node(settings_in(tmp_path / "ours"), ours, KEY) as node,
     ):
 

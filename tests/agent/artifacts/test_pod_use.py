@@ -252,7 +252,7 @@ def test_the_python_api_warns_and_metrics_keep_to_the_scope(
             until(partial(take, node, f"{name}-{len(reference)}", reference), name)
     until(lambda: len(samples(serve, "strew_tracker_volume_pods")) == 8, "the report")
     made = fleet.call("token", "new", "--role=read", "--scope=model:*", "--at", serve.at)
-    serve.api._token = made.final["token"]
+    serve.api.token = made.final["token"]
     limited = samples(serve, "strew_tracker_volume_pods")
     assert len(limited) == 4 and artifact not in "".join(limited)
     with caplog.at_level(logging.WARNING):

@@ -118,7 +118,7 @@ def test_a_push_waits_until_a_held_version_is_in_place_again(tmp_path, kind, tag
             return done.final["artifact"]
 
         old = push(1, "app:1")
-        node.api.bytes(f"/files/{old}/?chunk=0&token={fleet.key.read_token(old)}")
+        node.api.bytes(f"/files/{old}/?chunk=0")
         push(2, "app:2")
         assert len(os.listdir(node.into)) == 2
         time.sleep(10)  # until the fleet knows what the node has

@@ -35,11 +35,8 @@ def test_any_member_shows_the_transfer_it_takes_part_in(tmp_path: Path) -> None:
         artifact = fleet.publish(file, "app:1", first)
 
         kinds = f"events?kinds=board,swarm,publication&artifact={artifact}"
-        request = urllib.request.Request(
-            f"http://{second.at}/api/v1/{kinds}",
-            headers={"Authorization": f"Bearer {fleet.key.viewer_token()}"},
-        )
-        with urllib.request.urlopen(request, timeout=20) as stream:
+        url = f"https://{second.at}/api/v1/{kinds}"
+        with urllib.request.urlopen(url, timeout=20, context=second.api.tls) as stream:
 
             def partly() -> dict[str, Any] | None:
                 shown = board(second, artifact)
@@ -73,12 +70,9 @@ def test_any_member_shows_the_transfer_it_takes_part_in(tmp_path: Path) -> None:
 def test_whoever_looks_for_a_tracker_is_told_that_a_node_is_none(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         only = fleet.member("only")
-        request = urllib.request.Request(
-            f"http://{only.at}/api/v1/events?kinds=publication",
-            headers={"Authorization": f"Bearer {fleet.key.node_token()}"},
-        )
+        url = f"https://{only.at}/api/v1/events?kinds=publication"
         try:
-            urllib.request.urlopen(request, timeout=20)
+            urllib.request.urlopen(url, timeout=20, context=only.api.tls)
         except urllib.error.HTTPError as error:
             assert error.code == 404 and b"no tracker" in error.read()
         else:

@@ -23,6 +23,7 @@ from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.process import PORT_TRIES, Process
 from strew.agent.roles.guest import open_guest
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address, parse_name
 from strew.discovery.gossip import exchange
 from strew.discovery.gossip.exchange import Exchange
@@ -38,6 +39,7 @@ from tests.agent.gossiping_fleet import until
 from tests.agent.roles import running_node, running_tracker
 from tests.discovery.gossip.makers import member
 from tests.net.ends import loop_turns
+from tests.support.keyrings import keyring_of
 from tests.support.node_settings import KEY, settings_in
 
 
@@ -82,7 +84,7 @@ def living(agent: Process) -> int:
 @asynccontextmanager
 async def client_of(agent: Process) -> AsyncIterator[NodeClient]:
     async with aiohttp.ClientSession() as session:
-        yield NodeClient(session, Address(*agent.address), KEY)
+        yield NodeClient(session, Address(*agent.address), tls=Negotiator(keyring_of()))
 
 
 async def test_members_join_by_one_address_and_each_lists_all(
@@ -166,7 +168,7 @@ async def test_the_number_of_simultaneous_exchanges_is_limited() -> None:
 async def test_a_process_without_gossip_has_no_exchange(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
     async with (
-        open_guest(settings_in(tmp_path), store, KEY) as agent,
+        open_guest(settings_in(tmp_path), store, keyring_of()) as agent,
         client_of(agent) as client,
     ):
         with pytest.raises(NotFoundError, match="no part in gossip"):

@@ -16,15 +16,13 @@ from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
-from strew.security.access.signing import REPLAY_NONCE
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import member, until
 from tests.agent.roles import running_node
 from tests.support.node_settings import KEY, settings_in
-from tests.tracker.served import KEY as TRACKER_KEY
 from tests.tracker.served import listening, served
 
-pytestmark = [pytest.mark.virtual, pytest.mark.usefixtures("plain_http")]
+pytestmark = pytest.mark.virtual
 
 
 class Strict:
@@ -41,14 +39,10 @@ class Strict:
     async def names(self, _request: web.Request) -> web.Response:
         return denial() if self._key else web.json_response([])
 
-    async def healthz(self, _request: web.Request) -> web.Response:
-        return web.Response(headers={REPLAY_NONCE: "0" * 32})
-
     def application(self) -> web.Application:
         app = web.Application()
         app.router.add_post("/api/v1/announce", self.announce)
         app.router.add_get("/api/v1/names", self.names)
-        app.router.add_get("/healthz", self.healthz)
         return app
 
 
@@ -115,7 +109,7 @@ async def test_of_trackers_with_the_same_names_a_node_listens_to_the_one_that_an
         monkeypatch.setattr(third.tracker.feed, "subscribed", opened)
         addresses = (first.address, second.address, third.address, alone.address)
         settings = settings_in(tmp_path / "node")
-        async with running_node(structs.replace(settings, join=addresses), store, TRACKER_KEY):
+        async with running_node(structs.replace(settings, join=addresses), store, KEY):
             await until(lambda: opened.called and streams() == [1, 0, 0, 1])
             await first_running.aclose()
             await until(lambda: streams()[1:] == [1, 0, 1])
@@ -139,7 +133,7 @@ async def test_a_node_listens_to_others_if_its_tracker_only_takes_announces(tmp_
             tracker.tracker.feed.group = "database"
         addresses = (first.address, other.address)
         settings = settings_in(tmp_path / "node")
-        async with running_node(structs.replace(settings, join=addresses), store, TRACKER_KEY):
+        async with running_node(structs.replace(settings, join=addresses), store, KEY):
             await until(lambda: (len(first.tracker.feed), len(other.tracker.feed)) == (1, 0))
             first.tracker.feed.close()
             await until(lambda: (len(first.tracker.feed), len(other.tracker.feed)) == (0, 1))
@@ -164,7 +158,7 @@ async def test_a_node_that_stops_during_its_first_announce_leaves_after_it(
 
             monkeypatch.setattr(on.tracker, "announce", slowly)
             async with running_node(
-                structs.replace(settings, join=(on.address,)), store, TRACKER_KEY
+                structs.replace(settings, join=(on.address,)), store, KEY
             ) as node:
                 await until(arrived.is_set)
                 node.tell(Leaving())

@@ -22,7 +22,8 @@ from strew.security.audit import AUDIT_FILE
 from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TrustFile
 from strew.store.values import StoredArtifact
-from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
+from tests.agent.gossiping_fleet import content, member, publish, until, write
+from tests.support.keyrings import keyring_of
 from tests.support.rot import rot
 
 pytestmark = pytest.mark.virtual
@@ -48,14 +49,12 @@ def test_a_place_outside_of_the_store_is_made_in_one_file(place: str, maker: str
 
 
 async def ask(node: Process, artifact: str, **more: Any) -> int:
-    """POST /api/v1/transfers with the token that follows from the fleet key; the status."""
+    """POST /api/v1/transfers with the certificate of a machine; the status."""
     host, port = node.address
-    headers = {"Authorization": f"Bearer {KEY.node_token()}"}
+    url, tls = f"https://{host}:{port}/api/v1/transfers", keyring_of("1" * 32).client
     async with (
-        aiohttp.ClientSession(headers=headers) as session,
-        session.post(
-            f"http://{host}:{port}/api/v1/transfers", json={"artifact": artifact, **more}
-        ) as answer,
+        aiohttp.ClientSession() as session,
+        session.post(url, json={"artifact": artifact, **more}, ssl=tls) as answer,
     ):
         return answer.status
 

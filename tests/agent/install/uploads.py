@@ -31,7 +31,8 @@ from strew.security.trust.signing import Signatory
 from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, serving, until, write
-from tests.support.node_settings import KEY, settings_in
+from tests.support.keyrings import keyring_of
+from tests.support.node_settings import settings_in
 
 STRANGER = Signatory((SigningKey(b"s" * 32),), 3600.0)
 
@@ -83,7 +84,7 @@ async def uploading(
     manifest = store.ingest(path)
     store.unpin(manifest.id)
     settings = msgspec.structs.replace(settings_in(folder), rate_up_bytes_per_s=rate)
-    async with open_guest(settings, store, KEY) as publisher:
+    async with open_guest(settings, store, keyring_of()) as publisher:
         publisher.port.exempts_own_machine = rate is not None
         half = Bitfield(manifest.chunk_count, (1 << manifest.chunk_count // 2) - 1)
         peers = tuple(peer.address for peer in (origin, *others))

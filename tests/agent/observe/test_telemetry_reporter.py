@@ -38,6 +38,7 @@ from strew.telemetry.protocol import Downlink, Telemetry, TelemetryWanted, Uplin
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import Report, report_of
 from tests.agent.roles import running_node, running_tracker
+from tests.support.keyrings import keyring_of
 from tests.support.node_settings import KEY, settings_in
 
 pytestmark = pytest.mark.virtual
@@ -285,8 +286,8 @@ async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:
     slow = msgspec.structs.replace(settings_in(tmp_path / "theirs"), rate_up_bytes_per_s=RATE)
     fast = msgspec.structs.replace(settings_in(tmp_path / "ours"), rate_down_bytes_per_s=5 * RATE)
     async with (
-        open_guest(slow, theirs, KEY) as sender,
-        open_guest(fast, ours, KEY) as node,
+        open_guest(slow, theirs, keyring_of()) as sender,
+        open_guest(fast, ours, keyring_of()) as node,
     ):
         transfer = node.artifacts.want(
             manifest.id, HoldKind.REQUEST, manifest=manifest.raw, sources=(sender.address,)

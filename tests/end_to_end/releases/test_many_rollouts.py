@@ -97,13 +97,12 @@ class Node(Machine):
 
 
 class Reader(Api):
-    """The API of a tracker in a locked fleet, with a read token."""
+    """The API of a tracker, with a read token."""
 
-    def __init__(self, fleet: Fleet, tracker: Machine, token: str) -> None:
+    def __init__(self, tracker: Machine, token: str) -> None:
         tls = ssl.create_default_context(cafile=tracker.data / "tls/ca.pem")
         tls.check_hostname = False
-        super().__init__(tracker.port, fleet.key, tls)
-        self._token = token
+        super().__init__(tracker.port, tls, token)
 
     def rows(self) -> dict[str, dict[str, Any]]:
         """The rows by address, without their age."""
@@ -113,7 +112,7 @@ class Reader(Api):
 
 
 class Production(Fleet):
-    """A locked fleet, in which every second machine is ephemeral. It judges each command."""
+    """A fleet without a key, in which every second machine is ephemeral. It judges each command."""
 
     def set_up(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -126,12 +125,11 @@ class Production(Fleet):
         (self.folder / "hook").write_text(HOOK)
         del self.env["STREW_FLEET_KEY"]
         self.trackers = [first := self.tracker("first")]
-        self.admin("lock")
         token = self.token("join", "--tracker")
         self.trackers.append(self.tracker("second", f"--join={first.at}", f"--join-token={token}"))
         self.joins = [self.token("join", "--uses=99", *more) for more in ((), ("--ephemeral",))]
         self.publisher = self.token("publish")
-        self.readers = [Reader(self, tracker, self.token("read")) for tracker in self.trackers]
+        self.readers = [Reader(tracker, self.token("read")) for tracker in self.trackers]
         self.nodes = [
             Node(self, is_ephemeral=number % 2 == 1, is_canary=number < CANARIES)
             for number in range(NODES)

@@ -81,7 +81,7 @@ def test_a_removal_from_python_skips_a_version_that_has_failed(fleet: Fleet) -> 
     push(fleet, "1=a")
     push(fleet, "2=bad", code=8)
     push(fleet, "3=c")
-    strew.remove("app:3", at=fleet.at, fleet_key=fleet.key.text)
+    strew.remove("app:3", at=fleet.at, token=fleet.token("publish"))
     assert settled_runs(fleet) == ["1=a", "2=bad", "3=c", "1=a"]
 
 
@@ -109,7 +109,7 @@ def test_the_removal_of_current_frees_the_place_and_installs_nothing(fleet: Flee
     refusal = ends(fleet, "push app.bin web:1", 9).err
     assert "app:current" in refusal and "app:previous" in refusal
     if by == "python":
-        strew.remove("app:current", at=fleet.at, fleet_key=fleet.key.text)
+        strew.remove("app:current", at=fleet.at, token=fleet.token("publish"))
     else:
         removed = ends(fleet, "rm app:current" + " app:previous" * (by != "command"))
         assert removed.out.split() == ["app:previous", "app:current"]

@@ -209,7 +209,7 @@ def test_a_pointer_is_refused_if_its_name_has_changed(fleet: Fleet) -> None:
         request = urllib.request.Request(
             f"http://{fleet.at}/api/v1/names/app/current?replaces={state}",
             json.dumps({"artifact": artifact}).encode(),
-            {"Authorization": f"Bearer {fleet.key.publish_token()}"},
+            {"Authorization": f"Bearer {fleet.token('publish')}"},
             method="PUT",
         )
         try:

@@ -29,7 +29,7 @@ class Pushing:
             node.node(STREW_JOIN_TOKEN=token)
         for computer in computers:
             computer.machine.up.bytes_per_s = RATE
-        self.laptop.env |= {"STREW_AT": TRACKER, "STREW_FLEET_KEY": self.tracker.key}
+        self.laptop.env |= {"STREW_AT": TRACKER, "STREW_TOKEN": self.tracker.token("publish")}
         self.file = self.laptop.home / "big"
         self.file.write_bytes(DATA)
 
@@ -74,9 +74,7 @@ def test_hashing_costs_no_time_and_later_pushes_reuse_the_file(fleet):
     assert fleet.push("app:2")["new_bytes"] < SIZE / 20
 
 
-def test_all_arrives_long_before_the_hashing_ends_in_a_locked_fleet(fleet):
-    fleet.tracker.admin("lock")
-    fleet.laptop.env["STREW_TOKEN"] = fleet.tracker.token("publish")
+def test_all_arrives_long_before_the_hashing_ends(fleet):
     fleet.hashing_s = 60.0
     assert fleet.push()["took_s"] < 63.0
 

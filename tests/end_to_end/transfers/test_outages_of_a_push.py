@@ -79,8 +79,7 @@ def test_a_link_may_go_while_the_hook_runs(virtual, layout, has_deadline, hook_c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_locked", [pytest.param(False, marks=pytest.mark.slow), True])
-def test_no_push_fails_while_the_only_tracker_restarts(virtual, is_locked):
+def test_no_push_fails_while_the_only_tracker_restarts(virtual):
     """Each upload takes 2 s. The tracker stops 4 s after the first has begun, for 12 s."""
 
     def push(number, after_s):
@@ -92,8 +91,6 @@ def test_no_push_fails_while_the_only_tracker_restarts(virtual, is_locked):
     tracker = Host(virtual, "tracker").start("serve")
     Host(virtual, "node", STREW_JOIN_TOKEN=tracker.token("join")).join()
     builder = Host(virtual, "builder", STREW_TOKEN=tracker.token("publish"))
-    if is_locked:
-        tracker.result("lock")
     moments_s = (0, 1.5, 2, 2.5, 3, 3.9, 3.99, 4, 4.01, 5, 10, 15.9, 16.01, 17)
     with ThreadPoolExecutor(len(moments_s)) as pool:
         pushes = [pool.submit(push, *each) for each in enumerate(moments_s)]
