@@ -20,7 +20,7 @@ import strew.logs
 from strew.agent import supervision
 from strew.api.client import negotiating
 from strew.api.server import parsing
-from strew.client import access
+from strew.client import access, keyring
 from strew.client.read import reading
 from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
@@ -46,6 +46,7 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (supervision, "_restarting", lambda _: False),
     (parsing, "_parsed", lambda _: weakref.WeakValueDictionary()),
     (negotiating, "_authorities", lambda _: BoundedMap(64)),
+    (keyring, "_accepted", lambda _: BoundedMap(64)),
     (access, "_silent", lambda _: BoundedMap(64)),
     (finding, "_answered", lambda _: BoundedMap(64)),
     (finding, "_positions", lambda _: BoundedMap(64)),

@@ -15,7 +15,7 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -156,14 +156,21 @@ class _Choice:
         self, settings: Settings, addresses: tuple[Address, ...], sources: list[_Source]
     ) -> None:
         self._key, self._addresses, self._sources = _key_of(settings), addresses, sources
+        self._has_moved = False
 
     async def certificate(self, address: Address) -> TlsBytes | None:
         """The certificate of the present source."""
         source = self._sources[0]
         if isinstance(source, FleetKey):
             return _of_key(source)
-        if self._key is not None:
-            _warn_of_key(source)
+        if self._key is not None and (self._key, self._addresses) not in _accepted:
+            _log.warning(
+                "the fleet key does not count here, so the certificate of this machine is tried",
+                data=str(source),
+                remedy="remove the key from the settings",
+            )
+        if self._key is not None or self._has_moved:
+            _accepted[self._key, self._addresses] = source
         with suppress(ConfigurationError):
             pem = files_in(source).read()
             Keyring.check(pem)
@@ -176,7 +183,7 @@ class _Choice:
         if len(self._sources) == 1:
             raise self._refusal(address)
         del self._sources[0]
-        _accepted[self._key, self._addresses] = self._sources[0]
+        self._has_moved = True
         return await self.certificate(address)
 
     async def recheck(self, address: Address) -> TlsBytes | None:
@@ -205,16 +212,6 @@ class _Choice:
         )
 
 
-@lru_cache(maxsize=16)
-def _warn_of_key(folder: Path) -> None:
-    """Warn once that the certificate of a process is shown in place of a key."""
-    _log.warning(
-        "the fleet key does not count here, so the certificate of this machine is tried",
-        data=str(folder),
-        remedy="remove the key from the settings",
-    )
-
-
 def _of_key(key: FleetKey) -> TlsBytes:
     from strew.security.certificates.authority import Authority  # slow to load
 
@@ -233,7 +230,8 @@ async def _renewed(folder: Path, address: Address) -> TlsBytes | None:
     if holding.has_key:
         with suppress(NotFoundError):  # no issuer
             async with without_certificate(address) as client:
-                await renew(client, holding)
+                welcome = await renew(client, holding)
+            holding.take(welcome.chain, welcome.authority.encode())
     if holding.pem is None:
         raise ConfigurationError(
             f"the certificate in {str(folder)!r} is damaged",
