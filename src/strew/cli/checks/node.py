@@ -10,9 +10,8 @@ from msgspec import structs
 from strew.api.formats.lifetimes import SOON_S, LifetimesReport
 from strew.api.formats.values import STARTING, Fallback, NodeSnapshot, StateReport
 from strew.cli.checks.machine import NEW_TOKEN, Finding, Level, answers, why_not_ready
-from strew.cli.views.access import KEY_COUNTS
+from strew.cli.views.access import KEY_COUNTS, PLAIN_PAYLOAD
 from strew.cli.views.lifetimes import expiry_text, quota_text, remedy_for
-from strew.cli.views.openness import PLAIN_PAYLOAD
 from strew.client.connection import connected_to
 from strew.client.output.text import counted, one_line
 from strew.content.reference import Address

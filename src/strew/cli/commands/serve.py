@@ -47,6 +47,7 @@ from strew.cli.service import (
 )
 from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.output import Output
+from strew.cli.views.access import PLAIN_PAYLOAD
 from strew.cli.views.join_commands import (
     HAND_MADE,
     dashboard_address,
@@ -55,7 +56,6 @@ from strew.cli.views.join_commands import (
     token_command,
     welcome_lines,
 )
-from strew.cli.views.openness import PLAIN_PAYLOAD
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_local, is_loopback, record_address
 from strew.content.reference import Address

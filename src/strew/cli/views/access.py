@@ -1,4 +1,4 @@
-"""Tables of tokens and enrolled machines, for `strew access`, `strew token` and `strew evict`."""
+"""The words for who can get in: tables of tokens and enrolled machines, and warnings."""
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
@@ -10,6 +10,12 @@ from strew.client.output.text import counted
 from strew.settings.quantity import format_duration
 
 KEY_COUNTS = "every holder of the fleet key can join and publish; 'strew lock' stops that"
+
+PLAIN_PAYLOAD = (
+    "files travel in clear between this machine and others that have plain-payload",
+    "turn that setting off, unless you trust the network",
+)
+"""The warning about that setting, and its remedy."""
 
 
 def token_table(tokens: Sequence[TokenReport]) -> list[str]:
