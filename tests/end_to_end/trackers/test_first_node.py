@@ -49,7 +49,7 @@ def test_changes_at_any_node_go_to_the_first(hosts: tuple[Host, Host, Host]) -> 
     laptop.result("rm", "secret-app:1")
     assert [name["reference"] for name in first.result("ls")["names"]] == ["secret-app:2"]
     admin = laptop_with(first.token("admin"), third, "admin")
-    token = admin.token("read", "--name=made here")
+    token = admin.token("read", "--name=here")
     assert token.partition(".")[0] in first.printed("token", "ls")
     admin.result("evict", id_of(second))
     assert id_of(second)[:12] not in admin.printed("access")
@@ -76,9 +76,9 @@ def test_a_node_of_such_a_fleet_neither_publishes_nor_makes_tokens(
 ) -> None:
     first, second, third = hosts
     for asked in hosts:
-        given = f"--at={at(asked)}", f"--data={second.data}"
-        assert second.push(1, *given).code == DeniedError.exit_code
-        assert second.run("token", "new", "--role=join", *given).code == DeniedError.exit_code
+        given = {"STREW_AT": at(asked), "STREW_DATA": str(second.data)}
+        assert second.push(1, **given).code == DeniedError.exit_code
+        assert second.run("token", "new", "--role=join", **given).code == DeniedError.exit_code
     assert not first.result("ls")["names"] and not third.has(1)
 
 
