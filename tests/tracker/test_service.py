@@ -352,7 +352,7 @@ async def test_a_body_or_head_that_breaks_http_is_the_askers_fault(
             b"POST /api/v1/announce HTTP/1.1\r\nHost: 127.0.0.1\r\n"
             b"Content-Type: application/json\r\n" + head + b"\r\n\r\n" + body
         )
-        assert (await reader.readline())[9:12] == b"400"
+        assert (await reader.readline())[9:12] == (b"431" if b"X-Large" in head else b"400")
         writer.close()
         await on.client.announce(announce(1))
 

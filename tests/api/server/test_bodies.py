@@ -16,6 +16,7 @@ from strew.api.server import gate
 from strew.api.server.bodies import SMALL_BYTES, MemoryBudget, body_of
 from strew.api.server.gate import Gate, RequestMetrics
 from strew.content.reference import Address
+from strew.protocol_number import HEADER, OWN
 from tests.tracker.served import listening, session_of, tracker_keyring
 
 LARGE_BYTES = 16 * SMALL_BYTES
@@ -82,7 +83,9 @@ async def uploading() -> AsyncIterator[tuple[Uploads, Address, aiohttp.ClientSes
     app.add_routes(the_gate.routes({"take": uploads.take}))
     async with AsyncExitStack() as stack:
         address = await stack.enter_async_context(listening(app))
-        yield uploads, address, await stack.enter_async_context(session_of())
+        session = await stack.enter_async_context(session_of())
+        session.headers[HEADER] = OWN.text
+        yield uploads, address, session
 
 
 async def test_large_bodies_take_turns_and_small_ones_wait_for_none(

@@ -3,7 +3,7 @@
 import json
 
 from strew.api.server.openapi import OPERATIONS, document
-from strew.security.access.routes import ROUTES, Pass
+from strew.security.access.routes import ADMIN, PUBLISH, READ, ROUTES, Pass
 
 
 def test_every_route_is_spoken_of_and_nothing_else() -> None:
@@ -21,7 +21,7 @@ def test_the_document_has_every_route_with_its_method_and_who_may() -> None:
     for row in ROUTES:
         method, operation = operations[row.op]
         assert method == row.method
-        assert bool(operation["security"]) != isinstance(row.admits, Pass)
+        assert bool(operation["security"]) == (row.admits in (READ, PUBLISH, ADMIN, Pass.FILES))
 
 
 def test_a_process_speaks_of_its_own_routes_only() -> None:

@@ -5,7 +5,6 @@ import itertools
 
 import pytest
 
-from strew.errors import UnavailableError
 from strew.net.links.rerouting import LOOK_EVERY_S, RETRY
 from strew.net.sockets import paths
 from tests.net.ends import two_linked
@@ -28,13 +27,13 @@ async def test_a_link_moves_unless_a_next_hop_still_has_its_address(monkeypatch,
 
 async def test_a_link_stays_until_the_new_route_works(monkeypatch):
     async def fail(*_, **__):
-        raise UnavailableError("no answer")
+        raise TimeoutError("no answer")
 
     low, high = await two_linked()
     first = low.link
     monkeypatch.setattr(paths, "_source_towards", lambda *_: OTHER)
     with monkeypatch.context() as patch:
-        patch.setattr(type(low.port), "_dial", fail)
+        patch.setattr("strew.net.ports.port.connected", fail)
         low.port.lose_dead_addresses()
         await asyncio.sleep(2 * LOOK_EVERY_S)
     assert not first.closed

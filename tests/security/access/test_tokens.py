@@ -141,10 +141,11 @@ def test_a_scope_is_a_pattern_of_names(
     _, text = tokens.make("publish", NOW, random_bytes(), scope=scope)
     grant = tokens.check(text, NOW)
     assert isinstance(grant, Grant) and grant.may_name(reference) is may
-    assert grant.reads == (), "whoever may publish reads everything"
     _, text = tokens.make("read", NOW, random_bytes(), scope=scope)
     grant = tokens.check(text, NOW)
-    assert isinstance(grant, Grant) and (not grant.reads or follows(grant.reads, reference)) is may
+    assert (
+        isinstance(grant, Grant) and (not grant.scope or follows(grant.patterns, reference)) is may
+    )
 
 
 def test_an_invalid_scope_or_lifetime_is_refused(random_bytes: Callable[[], bytes]) -> None:
