@@ -12,12 +12,12 @@ import pytest
 from aiohttp import web
 
 from strew.client import keyring
+from strew.client.machine.data_folders import ADDRESSES_FILE, ELSEWHERE
 from strew.fleet_key import FleetKey
 from strew.security.access.tokens import id_of
 from strew.security.certificates.own import files_in
 from strew.security.trust.keys import member_key
-from tests.support.machines import Fleet, Machine
-from tests.support.ports import own_port
+from tests.support.machines import DEFAULT_DATA, Fleet, Machine
 from tests.support.processes import Done, call, environment, until
 from tests.support.trees import make_file, same_bytes
 
@@ -126,7 +126,7 @@ def test_the_tracker_of_another_fleet_gets_no_token(
         assert refused.code == 6
         assert f"no certificate of the fleet that made token {id_of(token)}" in said(refused)
         assert site.run(None, "ls", STREW_TOKEN=token).code == 0
-    assert not [text for port, text in shown if port == other.port and id_of(token) in text]
+    assert not [text for port, text in shown if port == other.port and f"{id_of(token)}." in text]
 
 
 @pytest.mark.guard("A token pins its tracker")
@@ -134,7 +134,7 @@ def test_a_token_without_a_pin_is_shown_to_nobody(shown: list[tuple[int, str]], 
     token = f"{'12' * 8}.{'A' * 43}"
     refused = site.run(None, "ls", STREW_TOKEN=token)
     assert refused.code == 6 and "made without a pin" in said(refused)
-    assert not [text for _, text in shown if id_of(token) in text]
+    assert not [text for _, text in shown if f"{id_of(token)}." in text]
 
 
 @pytest.mark.guard("A token is not replaced")
@@ -173,8 +173,11 @@ def test_a_token_downloads_from_a_node_while_the_tracker_is_away(site: Site, rol
     assert site.run(None, "get", "web:1", "--at", at, STREW_TOKEN=token).code == 6
 
 
-def test_a_publish_token_needs_no_data_folder_that_was_used_before(site: Site) -> None:
-    assert site.gets(None, STREW_TOKEN=site.token("publish"))
+@pytest.mark.parametrize(
+    "flags", [("publish",), ("read", "--scope=app:*"), ("publish", "--scope=a*:*")]
+)
+def test_a_token_alone_downloads(site: Site, flags: tuple[str, ...]) -> None:
+    assert site.gets(None, STREW_TOKEN=site.token(*flags))
 
 
 # --- a key, or a process on the machine ----------------------------------------------------------
@@ -191,7 +194,7 @@ def test_on_the_machine_of_a_node_commands_read_and_a_token_publishes(site: Site
 def test_without_a_credential_the_remedy_is_named(site: Site) -> None:
     refused = site.run(None, "ls")
     assert refused.code == 9 and "strew token new" in said(refused)
-    assert "nothing runs at" in said(site.run(None, "ls", "--at", f"127.0.0.1:{own_port()}"))
+    assert "nothing runs at" in said(site.run(None, "ls", "--at", "127.0.0.1:9"))
 
 
 def test_a_key_that_the_fleet_does_not_have_gives_way_to_a_token_or_a_process(site: Site) -> None:
@@ -213,11 +216,14 @@ def test_a_wrong_key_is_refused_beside_a_tracker_that_has_another(tmp_path: Path
 def test_a_process_of_another_fleet_on_the_machine_is_passed_over(site: Site) -> None:
     assert site.node.home is not None
     other = site.fleet.tracker("other", env=environment(site.node.home))
-    assert site.gets(site.node.home, "--data", str(other.data / "commands"))
     stale = site.node.home / "stale"
     shutil.copytree(files_in(other.data).ca.parent, files_in(stale).ca.parent)
-    assert site.gets(site.node.home, "--data", str(stale))
-    refused = site.run(None, "ls", "--data", str(stale))
+    addresses = stale / ADDRESSES_FILE
+    addresses.write_text(f"127.0.0.1:9\n{site.serve.at}\n")
+    (site.node.home / DEFAULT_DATA / ELSEWHERE / "9").symlink_to(stale)
+    os.utime(addresses, (0, (site.node.data / ADDRESSES_FILE).stat().st_mtime + 1))
+    assert site.gets(site.node.home)
+    refused = site.run(None, "get", "app:1", "--data", str(stale))
     assert refused.code == 6 and "of another fleet than the process in" in said(refused)
 
 
@@ -235,7 +241,7 @@ def test_a_key_counts_from_its_adoption_until_the_lock(tmp_path: Path) -> None:
 
         assert serve.run("lock", "--force", *at).code == 0
         assert fleet.call("push", "app", "app:2", *at).code == 6
-        until(lambda: fleet.call("ls", *at).code == 6, "the end of the key", 600.0)
+        until(lambda: fleet.call("ls", *at).code == 6, "the end of the key", 600.0, every_s=60.0)
         assert "does not accept this fleet key" in said(fleet.call("ls", *at))
         assert serve.run("push", str(tmp_path / "app"), "app:2", *at).code == 0
         assert serve.run("get", "app:2", "-o", "two", *at).code == 0

@@ -27,10 +27,10 @@ from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice, no_issuer
 from strew.api.client.negotiating import Negotiator, Unverified
 from strew.client.keyring import (
-    authorities_in,
     counting_key,
     folders_of_fleet,
     is_hand_made,
+    signer_of_folder,
     tls_for,
 )
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
@@ -283,7 +283,6 @@ def _with_counting_key(settings: Settings) -> Settings:
 def _trust_as_this_machine(trusting: Trusting, settings: Settings) -> bool:
     """Let a command without trusted keys of its own trust those of its fleet's processes here.
     Returns whether it knows of any key, also of a revoked one."""
-    from strew.security.certificates.authority import signer_in
     from strew.security.key_files import own_public_key
     from strew.security.trust_file import TrustFile
 
@@ -294,8 +293,7 @@ def _trust_as_this_machine(trusting: Trusting, settings: Settings) -> bool:
         with suppress(ConfigurationError):  # a damaged folder, which its process reports
             policy = TrustFile(folder).read()
             keys = [each.key for each in policy.anchors if each.pattern == EVERY_NAME]
-            keys += filter(None, map(signer_in, authorities_in(folder)[:1]))
-            keys += filter(None, [own_public_key(folder, None)])
+            keys += filter(None, (signer_of_folder(folder), own_public_key(folder)))
             trust.own += tuple(key for key in keys if key.id not in policy.revoked)
             knows_keys |= bool(keys)
     trust.change((), trust.revoked)

@@ -36,6 +36,7 @@ from strew.client.machine.data_folders import (
     listens,
     sudo_hint,
 )
+from strew.client.output.warning import WARN
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, UnavailableError
 from strew.fleet_key import FleetKey
@@ -138,8 +139,8 @@ def _sources(settings: Settings, addresses: tuple[Address, ...]) -> list[_Source
     sources: list[_Source] = list(folders)
     if key is not None:
         # a fleet that has a key is not reached with another key
-        folders = [each for each in folders if _signers(each)[:1] in ([], [None])]
-        is_ended = any(_signer_of(key) in _signers(each) for each in folders if each in named)
+        folders = [each for each in folders if signer_of_folder(each) is None]
+        is_ended = any(_pin_of(key) in _pins(each) for each in folders if each in named)
         sources = [*folders, key] if is_ended else [key, *folders]
     accepted = _accepted.get((key, addresses))
     return sorted(sources, key=lambda source: source != accepted)
@@ -164,10 +165,9 @@ class _Choice:
         if isinstance(source, FleetKey):
             return _of_key(source)
         if self._key is not None and (self._key, self._addresses) not in _accepted:
-            _log.warning(
-                "the fleet key does not count here, so the certificate of this machine is tried",
-                data=str(source),
-                remedy="remove the key from the settings",
+            WARN.get(_log.warning)(
+                f"the fleet key does not count at {address}, so the certificate in {str(source)!r} "
+                "is tried (remove the key from the settings)"
             )
         if self._key is not None or self._has_moved:
             _accepted[self._key, self._addresses] = source
@@ -194,10 +194,8 @@ class _Choice:
             return await _renewed(source, address)
         async with _session() as session:
             named = _parsed(await NodeClient(session, address, tls=Unverified()).authorities())
-        is_ended = _signer_of(source) in map(_signer_in, named[1:])
-        if is_ended and _signer_in(named[0]) != _signer_of(source):
-            return await self.next(address)
-        return None
+        pins = _pins_of(named)
+        return await self.next(address) if _pin_of(source) in set(pins) - set(pins[:1]) else None
 
     def _refusal(self, address: Address) -> DeniedError:
         if self._key is not None:
@@ -385,29 +383,44 @@ def counting_key(settings: Settings) -> FleetKey | None:
     named = _parsed(named_with(pin))
     for pinned in (each for each in named if pin_of_authority(each) == pin):
         present = named[0] if succeeds(named[0], named[1:], pinned) else pinned
-        return key if _signer_in(present) == _signer_of(key) else None
+        return key if pin_of_authority(present) == _pin_of(key) else None
+    return key if pin == _pin_of(key) else None
+
+
+def signer_of_folder(folder: Path) -> PublicKey | None:
+    """The signing key of the fleet key that counts for the process in a data folder."""
+    for authority in _authorities_in(folder)[:1]:
+        from strew.security.certificates.authority import signer_in  # slow to load
+
+        return signer_in(authority)
     return None
 
 
 def _own_pins(settings: Settings) -> set[bytes]:
-    from strew.security.certificates.authority import Authority, pin_of_authority
-
     if settings.token:
         return {pin_of(settings.token)} - {b""}
     for source in _sources(settings, settings.at)[:1]:
-        if isinstance(source, Path):
-            return _pins(source)
-        return {pin_of_authority(Authority.of_key(source).certificate)}
+        return _pins(source) if isinstance(source, Path) else {_pin_of(source)}
     return set()
 
 
+def _pin_of(key: FleetKey) -> bytes:
+    from strew.security.certificates.authority import Authority  # slow to load
+
+    return _pins_of([Authority.of_key(key).certificate])[0]
+
+
 def _pins(folder: Path) -> set[bytes]:
-    from strew.security.certificates.authority import pin_of_authority
-
-    return set(map(pin_of_authority, authorities_in(folder)))
+    return set(_pins_of(_authorities_in(folder)))
 
 
-def authorities_in(folder: Path) -> list[x509.Certificate]:
+def _pins_of(authorities: list[x509.Certificate]) -> list[bytes]:
+    from strew.security.certificates.authority import pin_of_authority  # slow to load
+
+    return list(map(pin_of_authority, authorities))
+
+
+def _authorities_in(folder: Path) -> list[x509.Certificate]:
     """The authority of a data folder, and then its lineage; none if they cannot be read."""
     files = files_in(folder)
     try:
@@ -426,21 +439,3 @@ def _parsed(pem: bytes) -> list[x509.Certificate]:
         return x509.load_pem_x509_certificates(pem)
     except UNREADABLE:
         return []
-
-
-def _signers(folder: Path) -> list[PublicKey | None]:
-    return list(map(_signer_in, authorities_in(folder)))
-
-
-def _signer_in(authority: x509.Certificate) -> PublicKey | None:
-    from strew.security.certificates.authority import signer_in
-
-    with suppress(DeniedError, ValueError):
-        return signer_in(authority)
-    return None
-
-
-def _signer_of(key: FleetKey) -> PublicKey:
-    from strew.security.trust.keys import member_key
-
-    return member_key(key).public

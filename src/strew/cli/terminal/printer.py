@@ -6,9 +6,8 @@ With `--json`, stdout has one JSON object per line. Only the last one has the ty
 
 import json as json_text
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
-from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any, TextIO
@@ -18,6 +17,7 @@ from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.text import Line, rendered, wants_colour
 from strew.client.output.listener import Watch
 from strew.client.output.text import clean_lines, one_line
+from strew.client.output.warning import WARN
 from strew.errors import StrewError, without_tickets
 
 if TYPE_CHECKING:
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from strew.content.digest import ArtifactId
 
 PROGRAM = "strew"
-
-_WARN: ContextVar[Callable[[str], None]] = ContextVar("warn")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -72,7 +70,7 @@ class Printer:
 
     def take_warnings(self) -> None:
         """Print what `warn_once` is given from now on."""
-        _WARN.set(cache(self.warn))
+        WARN.set(cache(self.warn))
 
     def result(self, **fields: Any) -> None:
         """Finish a successful run with its result. Call it at most once."""
@@ -128,7 +126,7 @@ class Printer:
 def warn_once(text: str) -> None:
     """Print a warning of the running command, unless it has been printed. A command may read its
     settings several times."""
-    _WARN.get(Printer().warn)(text)
+    WARN.get(Printer().warn)(text)
 
 
 def write(stream: TextIO, text: str) -> None:
