@@ -6,6 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from strew.client.keyring import authorities_in
+from strew.fleet_key import FleetKey
+from strew.security.certificates.authority import signer_in
+from strew.security.trust.keys import member_key
 from tests.support.processes import environment
 
 pytestmark = pytest.mark.slow
@@ -24,10 +28,13 @@ def test_a_key_is_not_in_the_list_of_processes(tmp_path: Path) -> None:
         stderr=subprocess.DEVNULL,
     ) as serve:
         assert serve.stdout is not None
-        assert KEY.encode() in serve.stdout.readline(), "the key is used"
+        listening = serve.stdout.readline()
         shown = Path(f"/proc/{serve.pid}/cmdline").read_bytes()
         serve.terminate()
     assert KEY.encode() not in shown and b"--fleet-key=***" in shown and b"rack-7" in shown
+    assert b'"listening"' in listening and KEY.encode() not in listening
+    authority = authorities_in(tmp_path / ".local/share/strew/serve")[0]
+    assert signer_in(authority) == member_key(FleetKey.parse(KEY)).public, "the key is used"
 
 
 @pytest.mark.guard("Secrets stay private")

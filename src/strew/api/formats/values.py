@@ -707,6 +707,11 @@ class TrustedKey(msgspec.Struct, frozen=True):
     is_own: bool = False
 
 
+def state_word(key_counts: bool) -> str:
+    """The state of a fleet in the output of --json."""
+    return "encrypted" if key_counts else "locked"
+
+
 class AccessReport(msgspec.Struct, frozen=True, kw_only=True):
     """Who can get in. While a fleet key `key_counts`, every holder of that can too. Only a
     process that `has_authority` knows the enrolled `machines`. `hand_made` says that the fleet has

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from strew.api.formats.values import state_word
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration
@@ -52,8 +53,7 @@ async def access(
         )
         out.line("\n\n".join(sections))
     out.result(
-        state=report.state,
-        key_counts=report.key_counts,
+        state=state_word(report.key_counts),
         machines=msgspec.to_builtins(machines),
         tokens=list(map(token_facts, report.tokens)),
         keys=msgspec.to_builtins(report.keys),

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from strew.api.formats.values import StateRequest
+from strew.api.formats.values import StateRequest, state_word
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
@@ -60,8 +60,7 @@ async def lock(
         out.line(f"{'a new authority' if new_authority else 'a lock'} would shut out nothing")
         if report.key_counts:
             out.note("except commands that have only the fleet key: give them tokens")
-    state = "encrypted" if report.key_counts else "locked"
-    out.result(state=state, shut_out=msgspec.to_builtins(report.shut_out))
+    out.result(state=state_word(report.key_counts), shut_out=msgspec.to_builtins(report.shut_out))
 
 
 def _tell_of_replacement(out: Output, *, is_asked: bool) -> None:

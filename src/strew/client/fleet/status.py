@@ -11,7 +11,7 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.lifetimes import LifetimesReport
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.rows import ReleaseRow
-from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport
+from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport, state_word
 from strew.api.formats.volumes import FleetPods, pods_of
 from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
@@ -100,9 +100,9 @@ class FleetStatus(msgspec.Struct, frozen=True):
             "away_nodes": away_facts(self.away),
             "transfers": [msgspec.structs.asdict(transfer) for transfer in self.transfers],
             "sites": msgspec.to_builtins(sites_of(self.nodes)),
-            "fleet_state": self.protection and self.protection.state,
+            "fleet_state": self.protection and state_word(self.protection.key_counts),
             "nodes_in_clear": [node.id for node in self.nodes_in_clear],
-            "clients_in_clear": list(self.protection.in_clear) if self.protection else [],
+            "clients_in_clear": [],  # scripts read it, but no request is in clear
             "expiries": msgspec.to_builtins(list(self.lifetimes.expiries)),
             "quotas": msgspec.to_builtins(list(self.lifetimes.quotas)),
             "silent_nodes": [node.id for node in self.silent],
@@ -266,8 +266,7 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     asked = await _asked(client, nodes) if protection is not None and not trackerless else {}
     if protection is not None and asked:
         nodes = [replace(n, machine=n.machine or asked.get(n.id, n).machine) for n in nodes]
-        if protection.state == "locked":
-            silent = {n.id for n in nodes if n.id in asked and not (n.machine or n.lease_s)}
+        silent = {n.id for n in nodes if n.id in asked and not (n.machine or n.lease_s)}
     nodes = with_addresses(nodes, client.address, away)
     in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
     unheard = [node for node in nodes if node.id in silent]
