@@ -389,7 +389,7 @@ def counting_key(settings: Settings) -> FleetKey | None:
 
 def signer_of_folder(folder: Path) -> PublicKey | None:
     """The signing key of the fleet key that counts for the process in a data folder."""
-    for authority in _authorities_in(folder)[:1]:
+    for authority in authorities_in(folder)[:1]:
         from strew.security.certificates.authority import signer_in  # slow to load
 
         return signer_in(authority)
@@ -411,7 +411,7 @@ def _pin_of(key: FleetKey) -> bytes:
 
 
 def _pins(folder: Path) -> set[bytes]:
-    return set(_pins_of(_authorities_in(folder)))
+    return set(_pins_of(authorities_in(folder)))
 
 
 def _pins_of(authorities: list[x509.Certificate]) -> list[bytes]:
@@ -420,7 +420,7 @@ def _pins_of(authorities: list[x509.Certificate]) -> list[bytes]:
     return list(map(pin_of_authority, authorities))
 
 
-def _authorities_in(folder: Path) -> list[x509.Certificate]:
+def authorities_in(folder: Path) -> list[x509.Certificate]:
     """The authority of a data folder, and then its lineage; none if they cannot be read."""
     files = files_in(folder)
     try:
