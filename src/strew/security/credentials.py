@@ -103,7 +103,10 @@ class Credentials:
         """Whether a connection's certificate may publish if it says so. The connection may be older
         than the authority, and a hand-made authority does not know what strew reads from a name."""
         files, shown = self._keyring.files, tls.getpeercert(binary_form=True)
-        return not self._keyring.is_hand_made and bool(files and _has_issued(files.ca, shown))
+        if files is None or shown is None or self._keyring.is_hand_made:
+            return False
+        # a command on this issuer's machine may have read its certificate before the change
+        return _has_issued(files.ca, shown) or (self._is_issuer and _has_key_of(files.chain, shown))
 
     # --- addresses -------------------------------------------------------------------------------
 
@@ -162,3 +165,10 @@ def _has_issued(authority_pem: bytes, der: bytes) -> bool:
 
     shown = x509.load_der_x509_certificate(der)
     return is_issued_by(shown, x509.load_pem_x509_certificate(authority_pem))
+
+
+def _has_key_of(chain: bytes, der: bytes) -> bool:
+    from cryptography import x509  # slow to load
+
+    own, shown = x509.load_pem_x509_certificate(chain), x509.load_der_x509_certificate(der)
+    return own.public_key() == shown.public_key()

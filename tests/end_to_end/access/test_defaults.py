@@ -92,7 +92,7 @@ def test_a_machine_of_a_new_fleet_reads_and_cannot_publish(virtual: World, first
     one.result("get", "secret-app:1", "-o", "got/")
     itself = f"--at={one.machine.host}:7300"
     for at in (f"--at={FIRST}", itself, f"--at={other.machine.host}:7300"):
-        refused = one.push(2, at)
+        refused = one.push(2, at, STREW_DATA=str(one.data))
         assert refused.code == 6 and "token" in refused.out, refused.out
     assert one.push(2, itself, STREW_TOKEN=(one.data / "admin.token").read_text().strip()).code
     time.sleep(5)

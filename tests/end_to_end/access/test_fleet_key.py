@@ -4,6 +4,7 @@ has a machine of its own in the virtual world."""
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,7 @@ from strew.agent.trust.keeper import OVERLAP_S
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import publisher_key
 from tests.end_to_end.access.hosts import joined
+from tests.support.machines import Fleet
 from tests.support.processes import until
 from tests.support.virtual_hosts import FIRST, KEY, Host, started, with_key
 from tests.virtual.world import World
@@ -136,7 +138,7 @@ def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
     builder = Host(virtual, "builder", STREW_TOKEN=tracker.token("publish"))
     host = tracker if pusher == "operator" else builder
     with ThreadPoolExecutor() as pool:
-        pushed = pool.submit(host.push, 1, "--rate-up=250kB", size=2_000_000)
+        pushed = pool.submit(host.push, 1, "--rate-up=250kB", size=2_000_000, STREW_FLEET_KEY="")
         time.sleep(3)
         assert not pushed.done() and tracker.result("lock")["state"] == "locked"
         assert pushed.result().code == 0, pushed.result().final
@@ -201,19 +203,26 @@ def test_a_key_that_is_set_later_does_not_count(virtual: World) -> None:
     assert with_key(virtual, "laptop").push(1).code == 6
 
 
-@pytest.mark.parametrize("is_early", [False, True])
-def test_a_node_whose_key_does_not_count_uses_its_token(virtual: World, is_early: bool) -> None:
+def test_a_node_whose_key_does_not_count_uses_its_token(virtual: World) -> None:
     tracker = Host(virtual, "first").start("serve")
-    one = with_key(virtual, "a", STREW_JOIN_TOKEN=tracker.token("join"))
-    if is_early:
-        tracker.stop()
-    one.join()
-    if is_early:
-        time.sleep(5)
-        tracker.start()
-    time.sleep(60)
+    one = with_key(virtual, "a", STREW_JOIN_TOKEN=tracker.token("join")).join()
+    time.sleep(5)
     assert tracker.push(1).code == 0
     reaches(1, one)
+
+
+@pytest.mark.real
+def test_a_running_node_turns_to_its_token_when_its_tracker_comes(tmp_path: Path) -> None:
+    """It restarts itself, which a virtual process cannot."""
+    with Fleet(tmp_path, empty=True) as fleet:
+        tracker = fleet.tracker("first", home=tmp_path / "first")
+        token = tracker.run("token", "new", "--role=join", "--at", tracker.at).final["token"]
+        assert tracker.running.stop() == 0
+        env = {"STREW_FLEET_KEY": OTHER, "STREW_JOIN_TOKEN": token}
+        one = fleet.member("a", by=[tracker.at], home=tmp_path / "a", env=env)
+        tracker.start()
+        until(lambda: one.port in tracker.nodes(), "the node to join")
+        assert one.is_up() and HeldCertificate(one.data).signer is None
 
 
 def test_a_node_with_the_key_keeps_its_id_in_another_zone_and_without_its_files(

@@ -36,6 +36,8 @@ def test_no_push_fails_while_the_fleet_is_locked_and_evicts(fleet: Fleet) -> Non
         fleet.member(name, by=[tracker.at], follow="app:*", home=fleet.folder / name, env=env)
         for name in ("one", "two", "lost")
     ]
+    assert tracker.env is not None
+    del tracker.env["STREW_FLEET_KEY"]  # its commands show its certificate
     pushes: list[Done] = []
 
     def push() -> None:

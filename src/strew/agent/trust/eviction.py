@@ -87,7 +87,7 @@ class CertificateEviction:
         report = EvictionReport(
             node=self._peer,
             renews=issuer is not None,
-            turns=self._protection.negotiates,
+            turns=self._protection.hand_made is None,
             revoked=tuple(record.id for record in ending),
             ending=tuple(token_report(record, vault) for record in ending),
             kept=tuple(token_report(record, vault) for record in kept),
@@ -171,7 +171,7 @@ class CertificateEviction:
             try:
                 await in_thread(issuer.authority.evict_all, names, evicted_at)
             except DiskError as error:
-                if not self._protection.negotiates:  # nothing else stops the renewal
+                if self._protection.hand_made is not None:  # nothing else stops the renewal
                     raise
                 _log.warning("only the fleet has this eviction for now", reason=error.message)
         await self._publish([(Eviction(peer, for_good), now_s) for peer in names])
