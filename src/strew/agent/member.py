@@ -215,7 +215,9 @@ class MemberProcess(OriginProcess, ABC):
         admitted = Admitted(lambda: self.issuer, vault, self.protection, self.trusting, self.fleet)
         tokens = TokenHandlers(gate, vault, self._evict_certificate, access=admitted)
         holding = self.protection.holding
-        readers = ReaderHandlers(self._newest_tokens, lambda: holding and holding.authority)
+        readers = ReaderHandlers(
+            self._newest_tokens, lambda: holding.authority if holding else None
+        )
         issuers = IssuerHandlers(self._other_issuers, self._signs)
         # with hand-made certificates, each node may have tokens of its own
         is_plain = self.custody is None and self.hand_made is None

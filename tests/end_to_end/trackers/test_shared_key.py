@@ -111,7 +111,7 @@ def test_a_member_cannot_give_others_a_key_or_a_token_of_its_own(
     issuer = Host(virtual, "issuer").start("node")
     honest, liar = member(issuer, "honest"), member(issuer, "liar")
     real = issuer.token("read")
-    token = f"{'f' * 16}.{real.partition('.')[2]}"
+    token = f"{real[:2]}{'f' * 14}.{real.partition('.')[2]}"
     time.sleep(10)
     issuer.stop()
     liar.stop()
@@ -120,7 +120,7 @@ def test_a_member_cannot_give_others_a_key_or_a_token_of_its_own(
     if forged == "key":
         shared = replace(shared, number=1 << 60, secret=bytes(32))
     verifier = derive(verifier_of(token), shared.salt)
-    own = Record(id="f" * 16, role="read", verifier=verifier, made_s=0.0, expires_s=0.0)
+    own = Record(id=token[:16], role="read", verifier=verifier, made_s=0.0, expires_s=0.0)
     readers = replace(readers, version="forged", made_ms=1 << 60, shared=shared, tokens=(own,))
     (liar.data / READERS_FILE).write_bytes(msgspec.json.encode(Saved({"": readers}, shared)))
     liar.start()
@@ -179,7 +179,7 @@ def test_machines_with_hand_made_certificates_end_with_one_key(
 def test_a_machine_with_a_wrong_clock_stays_a_member(issuer: Host) -> None:
     node = member(issuer, "node")
     node.stop()
-    node.machine.skip(-40 * 365 * 86_400.0)
+    node.machine.epoch_s -= 40 * 365 * 86_400.0
     node.start()
     time.sleep(5)
     assert issuer.push(1).code == 0

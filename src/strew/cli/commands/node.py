@@ -109,7 +109,9 @@ async def _run(source: SettingsSource, out: Output) -> int:
         issuer = custody.issuer if custody is not None else None
         with open_trusting(settings, settings.data_folder, publishes=bool(issuer)) as trusting:
             trusting.trust.kept = kept
-            protection = Protection.of_member(settings, trusting, custody and custody.holding)
+            protection = Protection.of_member(
+                settings, trusting, custody.holding if custody else None
+            )
             async with (
                 open_guard(settings, pins=issuer.pins if issuer is not None else (b"",)) as guard,
                 open_node(
