@@ -142,7 +142,7 @@ def test_a_restarted_node_follows_a_tracker_that_has_lost_its_volume(
         serve.start()
         fill_secret(fleet, serve, secret, has_key=has_key)
         node.start()
-        done = push(fleet, serve, "app:1", f"--data={serve.data}", "--expect=1")
+        done = push(fleet, serve, "app:1", "--expect=1")
         assert done.code == 0, done.out
 
 
@@ -165,6 +165,6 @@ def test_a_key_counts_until_it_leaves_the_values(tmp_path: Path) -> None:
         fill_secret(fleet, serve, secret, has_key=False)
         assert push_from_outside("app:2") == DeniedError.exit_code
         fleet.member("two", "--join-token", "join.token", by=[serve.at], follow="app:*")
-        done = push(fleet, serve, "app:3", f"--data={serve.data}", "--expect=2")
+        done = push(fleet, serve, "app:3", "--expect=2")
         assert done.code == 0, done.out
         assert serve.names("app:1") and not serve.names("app:2")
