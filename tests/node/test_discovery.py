@@ -138,6 +138,8 @@ def test_a_fetch_without_a_swarm_is_reported_beside_many_swarms() -> None:
         play.do(Opened(artifact, [1000], Bitfield.full(1)))
     play.do(StateChanged(FILE, "failed", "no room", 0, CHUNKS))
     assert play.node.gossip is not None
+    assert not play.node.gossip.holdings(KEY), "with many artifacts, changes are reported together"
+    play.wait(0.01)
     assert [held.state for held in play.node.gossip.holdings(KEY)] == ["failed"]
 
 

@@ -101,8 +101,8 @@ BOOTSTRAP_MAX = 12
 seeds, to spread the load."""
 
 REPORTED_AT_ONCE, REPORT_S_PER_ARTIFACT = 16, 0.0001
-"""Changes are reported to trackers and the hash table at once, if the node has few artifacts. With
-more there is a pause between two reports, fifty times as long as making one takes."""
+"""Changes are reported at once, if the node has few artifacts. With more there is a pause between
+two reports, many times as long as making one takes."""
 
 RECENT_MAX = 8
 """All artifacts but the last this many are old: their entry in a report is reused, and they are in
@@ -284,20 +284,14 @@ class PeerSources:
         swarm."""
         self._parts, self._inactive = parts, inactive
         self._is_urgent |= urgent
-        actions: list[Action] = []
         pause_s = REPORT_S_PER_ARTIFACT * max(0, min(len(parts), HOLDINGS_MAX) - REPORTED_AT_ONCE)
         if leaving or self._reported_s is None or now >= self._reported_s + pause_s:
-            actions += self._report_all(now, leaving=leaving)
-        else:
-            self._report_due_s = self._reported_s + pause_s
-        if self.gossip is not None:
-            newest, others = _last_of(parts, inactive, OWN_MAX)
-            held = HoldingsUpdated((*map(self._held_inactive, others), *map(self._held, newest)))
-            actions += self.gossip.handle(Leaving() if leaving else held, now)
-        return actions
+            return self._report_all(now, leaving=leaving)
+        self._report_due_s = self._reported_s + pause_s
+        return []
 
     def _report_all(self, now: float, *, leaving: bool = False) -> list[Action]:
-        """Report everything to trackers and the hash table."""
+        """Report everything to trackers, the hash table and the members."""
         newest, others = _last_of(self._parts, self._inactive, HOLDINGS_MAX)
         announce = Announce(
             node=self._me.id,
@@ -320,6 +314,10 @@ class PeerSources:
             actions += self._keep_provided(
                 newest[-RECENT_MAX:] if self._is_tracked else newest, now
             )
+        if self.gossip is not None:
+            newest, others = _last_of(self._parts, self._inactive, OWN_MAX)
+            held = HoldingsUpdated((*map(self._held_inactive, others), *map(self._held, newest)))
+            actions += self.gossip.handle(Leaving() if leaving else held, now)
         return actions
 
     def spread(
