@@ -36,6 +36,8 @@ class StagedChecks:
         self._started_unix_s = clocks.unix_s()
         self._seen: BoundedMap[str, float] = BoundedMap(HINTS_MAX)
         """By reference, the time of its last push. A renewed record keeps that time."""
+        self._first: BoundedMap[str, int] = BoundedMap(HINTS_MAX)
+        """By NAME, the newest version among the records that came first in this run."""
         self._open: dict[str, Publication] = {}
         self._answers: deque[tuple[float, Release]] = deque()
         """What was reported, with the end of that."""
@@ -65,6 +67,8 @@ class StagedChecks:
     ) -> list[Publication]:
         pointer = active_versions(names.pointers(name), *names.position).get(name)
         last = max(records, key=rank)
+        if name not in self._first:
+            self._first[name] = last.version
         staged = []
         for record in records:
             present = names.get(record.reference)
@@ -79,7 +83,10 @@ class StagedChecks:
         return staged
 
     def _is_recent(self, record: Publication) -> bool:
-        return record.published_s > self._started_unix_s
+        """Whether a push came after the start. The order of records shows that too, in case the
+        clock of this machine is ahead."""
+        is_later = record.version > self._first[name_of(record.reference)]
+        return is_later or record.published_s > self._started_unix_s
 
     async def answer(self, record: Publication, now: float, *, has_files: bool) -> None:
         """Report on a push. Without files, the reports of their download say the rest."""
