@@ -55,6 +55,12 @@ class Hosts:
         (self.folder / "bin" / name).write_text(text)
         (self.folder / "bin" / name).chmod(0o755)
 
+    def as_ssh(self) -> None:
+        """Let strew take the remote shell for ssh, so that it adds no TLS."""
+        script = 'while [ "${1#-}" != "$1" ]; do shift; done; exec rsh "$@"'
+        self.program("ssh", f"#!/bin/sh\n{script}\n")
+        self.flags[1] = str(self.folder / "bin/ssh")
+
     def without_forks(self) -> None:
         """Give each host a new interpreter, which inherits everything from its shell."""
         self.program("strew", f'#!/bin/sh\nexec {sys.executable} -m strew "$@"\n')

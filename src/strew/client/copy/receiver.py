@@ -18,6 +18,7 @@ import msgspec
 
 from strew.client.copy.bundle.serving import release_port
 from strew.client.copy.joining import Joining
+from strew.client.copy.login.encryption import STREAMS
 from strew.client.copy.order import Order
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
@@ -48,6 +49,20 @@ _LINE_BYTES_MAX: Final = 16 << 20
 _WORDING: Final = Wording("the folder", "--replace")
 
 
+class _Input(asyncio.StreamReaderProtocol):
+    """Gives a reader what the sender has written, which may come inside TLS."""
+
+    _has_ended = False
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            if not self._has_ended:
+                super().data_received(STREAMS.decode(data))
+        except (EOFError, BrokenPipeError):
+            self._has_ended = True
+            self.eof_received()
+
+
 async def receive(settings: Settings, out: Listener, line: bytes = b"") -> None:
     """Carry out the order in `line`, or else the one on standard input. Raises StrewError if the
     download fails."""
@@ -56,7 +71,7 @@ async def receive(settings: Settings, out: Listener, line: bytes = b"") -> None:
     reader = asyncio.StreamReader(_LINE_BYTES_MAX)
     with os.fdopen(0, "rb", buffering=0, closefd=False) as source:
         transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(reader), source
+            lambda: _Input(reader), source
         )
         try:
             async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:

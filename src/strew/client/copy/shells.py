@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from strew import clocks
 from strew.client.copy.questions import Line, Questions
@@ -30,6 +30,9 @@ from strew.client.output.text import clean_lines
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError, quoted
 from strew.store.system.temporary import PREFIX
 from strew.tasks import Tasks, uninterrupted
+
+if TYPE_CHECKING:
+    from strew.client.copy.login.sender_tls import SenderTls
 
 LOOK_EVERY_S: Final = 1.0
 """How often a silent shell is checked for its end. A shared connection of ssh (ControlPersist) can
@@ -74,6 +77,11 @@ class Launcher(Protocol):
 
     @property
     def program(self) -> str: ...
+
+    @property
+    def encrypts(self) -> bool:
+        """Whether it is known to encrypt all the way to the host. If not, strew does: see
+        strew.client.copy.login.encryption."""
 
     @property
     def remedies(self) -> Mapping[str, str]:
@@ -204,6 +212,9 @@ class Session:
         self._is_deleting = False
         self._refused = ""
         self._error: StrewError | None = None
+        self.needs_tls = not shell.launcher.encrypts
+        self._tls: SenderTls | None = None
+        """The connection with strew on the host, from its `ready` until the shell is back."""
 
     @property
     def has_ended(self) -> bool:
@@ -246,8 +257,14 @@ class Session:
 
     def send(self, line: bytes) -> None:
         """Write a little, without waiting. If the shell has ended, `event` tells why."""
+        if self._tls is not None:
+            self._tls.send(line)
+        else:
+            self._send(line)
+
+    def _send(self, data: bytes) -> None:
         if self._input is not None and not self._input.is_closing():
-            self._input.write(line)
+            self._input.write(data)
 
     async def write(self, data: bytes) -> None:
         """Write any amount, and wait until the shell has taken nearly all that was written. The
@@ -301,12 +318,12 @@ class Session:
                 raise self._error
             before_s = clock()
             had_ended = self._process.poll() is not None  # before the wait: it may write and end
-            if line := await self._line():
-                before, begin, rest = line.partition(_EVENT)
-                with suppress(ValueError):
-                    return dict(json.loads(begin + rest))
-                if before.strip():
-                    self._keep(f"{before.strip()}\n".encode())
+            if self._tls is not None and self._tls.lines:
+                if event := self._event_in(self._tls.lines.popleft()):
+                    return event
+            elif line := await self._line():
+                if (event := self._event_in(line)) and not self._is_for_tls(event):
+                    return event
             elif had_ended:
                 raise self._failure()
             # the host is not silent while this process is suspended
@@ -315,6 +332,29 @@ class Session:
             f"no answer for {waiting.SILENT_S:.0f} s",
             hint="perhaps the host is down, or a login there asks a question",
         )
+
+    def _event_in(self, line: str) -> dict[str, Any] | None:
+        before, begin, rest = line.partition(_EVENT)
+        with suppress(ValueError):
+            return dict(json.loads(begin + rest))
+        if before.strip():
+            self._keep(f"{before.strip()}\n".encode())
+        return None
+
+    def _is_for_tls(self, event: dict[str, Any]) -> bool:
+        """Start, feed or end TLS by an event that has come in clear. Returns whether that was all
+        its purpose. Raises IntegrityError if TLS fails."""
+        match event["type"]:
+            case "ready" if self.needs_tls:
+                from strew.client.copy.login.sender_tls import SenderTls  # takes long to import
+
+                self._tls = SenderTls(self._send, LINE_BYTES_MAX)
+            case "bare":
+                self._tls = None
+            case "tls" if self._tls is not None:
+                self._tls.on_event(event)
+                return True
+        return False
 
     async def _line(self) -> str:
         """Read the next line of the shell; empty if none comes soon."""

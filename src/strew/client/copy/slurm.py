@@ -101,6 +101,7 @@ class Srun:
     """The strew.client.copy.shells.Launcher for the hosts of a job."""
 
     program: Final = "srun"
+    encrypts: Final = False
     remedies: Final[Mapping[str, str]] = _REMEDIES
 
     def __init__(self, environ: Mapping[str, str]) -> None:

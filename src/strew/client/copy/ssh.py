@@ -87,6 +87,10 @@ class Ssh:
         self._is_ssh = os.path.basename(program) == "ssh" and _are_options(self._options)
 
     @property
+    def encrypts(self) -> bool:
+        return self._is_ssh
+
+    @property
     def tries_passwords(self) -> bool:
         """Whether ssh may try empty passwords if it has no terminal. BatchMode prevents that, but
         ssh does not pass it on to the ssh for a jump host."""

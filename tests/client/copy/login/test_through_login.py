@@ -35,12 +35,13 @@ def in_process(hosts, *words):
 
 def test_a_small_copy_imports_no_node_at_either_end(hosts):
     hosts.program("strew", f"#!{sys.executable}\n{LISTING}")
+    hosts.as_ssh()
     words = ["strew", "cp", "-aT", "m", "a:m", "--exclude", "notes", "--delete", *hosts.flags]
     variables = hosts.env | {"STREW_TRUST": f"ed25519:{'A' * 43}=app:*"}
     subprocess.run(words, env=variables, cwd=hosts.folder, check=True)
     here, there = ((hosts.folder / end / "modules").read_text().split() for end in ("", "hosts/a"))
     assert not HEAVY.intersection(here)
-    assert not {*HEAVY, "asyncio", "msgspec", "blake3"}.intersection(there)
+    assert not {*HEAVY, "asyncio", "msgspec", "blake3", "ssl"}.intersection(there)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import binascii
 import contextlib
 import json
-import os
 import queue
 import threading
 import zlib
@@ -13,6 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from strew.client.copy.login import frames
+from strew.client.copy.login.encryption import STREAMS
 from strew.errors import IntegrityError
 from strew.store.target.shared_lock import TOUCH_EVERY_S
 
@@ -35,7 +35,6 @@ class Channel:
         """It is called with each event `alive`."""
         self.fetched_bytes = self.saved_bytes = 0
         self._frames: queue.Queue[tuple[int, bytes] | None] = queue.Queue(_WAITING_MAX)
-        self._writing = threading.Lock()
         self._has_ended = False
         self._data = memoryview(b"")
 
@@ -57,16 +56,13 @@ class Channel:
             is_over.set()
 
     def say(self, kind: str, **fields: object) -> None:
-        line = json.dumps({"type": kind, **fields}, separators=(",", ":")).encode() + b"\n"
-        with self._writing:
-            while line:
-                line = line[os.write(1, line) :]
+        STREAMS.write(json.dumps({"type": kind, **fields}, separators=(",", ":")).encode() + b"\n")
 
     def line(self) -> bytes:
         """Read the order. Nothing follows it before the host has spoken."""
         line = b""
         while not line.endswith(b"\n"):
-            line += _read(1 << 16)
+            line += STREAMS.read(1 << 16)
         return line
 
     def listen(self) -> None:
@@ -129,16 +125,10 @@ class Channel:
             self._frames.put(None)
 
 
-def _read(bytes_max: int) -> bytes:
-    if not (data := os.read(0, bytes_max)):
-        raise EOFError
-    return data
-
-
 def _read_all(left_bytes: int) -> bytes:
     pieces = []
     while left_bytes:
-        pieces.append(_read(left_bytes))
+        pieces.append(STREAMS.read(left_bytes))
         left_bytes -= len(pieces[-1])
     return b"".join(pieces)
 

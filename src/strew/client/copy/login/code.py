@@ -24,7 +24,8 @@ _BY_PACKAGE: Final = {
     "strew.store.merge": "aside change_set marking merging messages metadata rules runs staging "
     "survey target_paths tree unfinished",
     "strew.client.copy": "order source",
-    "strew.client.copy.login": "blocks channel frames host host_limits listed stage_lock",
+    "strew.client.copy.login": "blocks channel encryption frames host host_limits listed "
+    "stage_lock",
 }
 
 MODULES: Final = [
@@ -45,6 +46,9 @@ gc.disable()
 try:
     import _ctypes, _hashlib, zlib
     assert sys.platform == "linux"
+    if sys.argv[1] == "tls":
+        import ssl
+        assert ssl.HAS_TLSv1_3
 except (ImportError, AssertionError):
     sys.exit({_NEEDS_BUNDLE})
 os.write(1, b'{{"type":"python","magic":"%s"}}\\n' % util.MAGIC_NUMBER.hex().encode())
@@ -67,19 +71,21 @@ result = serve(None)
 os._exit(result if isinstance(result, int) else {_NEEDS_BUNDLE})
 """
 
-SCRIPT: Final = (
-    "[ -t 0 ] || case $(python3 -V </dev/null 2>&1) in 'Python 3.9'*|'Python 3.'[1-9][0-9]*) "
-    f"python3 -I -S -B -X utf8 -c {shlex.quote(_START)}; "
-    f"status=$?; [ $status = {_NEEDS_BUNDLE} ] || exit $status; esac; "
-).encode() + SAY_BARE
-"""The line for `sh`, which says `bare` if the host needs the bundle. After a failure the shell
-ends, as it would otherwise take unread data for commands."""
+
+def _script(*, needs_tls: bool) -> bytes:
+    """The line for `sh`, which says `bare` if the host needs the bundle. After a failure the shell
+    ends, as it would otherwise take unread data for commands."""
+    return (
+        "[ -t 0 ] || case $(python3 -V </dev/null 2>&1) in 'Python 3.9'*|'Python 3.'[1-9][0-9]*) "
+        f"python3 -I -S -B -X utf8 -c {shlex.quote(_START)} {'tls' if needs_tls else 'plain'}; "
+        f"status=$?; [ $status = {_NEEDS_BUNDLE} ] || exit $status; esac; "
+    ).encode() + SAY_BARE
 
 
 async def start(session: Session, number: int) -> bool:
     """Start the modules by a shell that waits for commands. Returns False if the host has no Python
     that fits. `number` counts the hosts before it. Raises StrewError if the connection fails."""
-    session.send(SCRIPT)
+    session.send(_script(needs_tls=session.needs_tls))
     if (event := await session.event()).get("type") != "python":
         return False
     is_alike = event.get("magic") == MAGIC_NUMBER.hex()
