@@ -172,13 +172,14 @@ async def _serving_address(
     """Run the sharer's node with a mirror, and have it read and publish what is at an address."""
     from strew.client.push.sources import deliver_address
     from strew.mirrors.service import Mirrors  # takes long to import
+    from strew.mirrors.sources.login_policy import LoginPolicy
 
     async with AsyncExitStack() as stack:
         store = DiskStore(folder / "store", keep_free=fleet.settings.keep_free)
         stack.push_async_callback(in_thread, store.close)
         fleet = replace(fleet, settings=await _allowing(address, fleet.settings))
         vault = await in_thread(Vault, folder)
-        mirrors = Mirrors(fleet.settings)
+        mirrors = Mirrors(fleet.settings, policy=LoginPolicy.PERSONAL)
         async with (
             open_sharer(
                 fleet.settings, store, fleet.key, fleet.confinement, vault, mirrors.handlers()
@@ -246,12 +247,14 @@ async def _allowing(address: str, settings: Settings) -> Settings:
     """Settings with which the node may read an address that its own user has typed: from that host,
     wherever it is, and from the hosts on the internet to which it redirects."""
     from strew.mirrors.sources.buckets.buckets import access_to
+    from strew.mirrors.sources.login_policy import LoginPolicy
 
     allowed = ["*", *settings.mirror_upstream]
     with suppress(OSError, ValueError):  # reading it fails with a better message
         url = urlsplit(address)
         if url.scheme in BUCKET_SCHEMES:
-            url = urlsplit(str((await in_thread(access_to, address)).endpoint))
+            access = await in_thread(access_to, address, LoginPolicy.PERSONAL)
+            url = urlsplit(str(access.endpoint))
         if url.scheme.startswith("http") and url.hostname:
             allowed += await _ip_addresses(url.hostname)
     return structs.replace(settings, mirror_upstream=tuple(allowed))

@@ -27,6 +27,7 @@ from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.http.web import Location
 from strew.mirrors.sources.hub.repositories import PAGE_BYTES_MAX, HubPage
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.url import UrlMirror
 from strew.settings.settings import Settings
 
@@ -34,10 +35,12 @@ from strew.settings.settings import Settings
 class MirrorParts:
     """The sources, the engine and the mirrors of a running process. The caller closes them."""
 
-    def __init__(self, host: Host, settings: Settings, reports: ContentReports) -> None:
+    def __init__(
+        self, host: Host, settings: Settings, reports: ContentReports, policy: LoginPolicy
+    ) -> None:
         self.host = host
         self.sources = Sources(
-            settings, host.count_source_bytes, self._page, partial(find_file, host)
+            settings, host.count_source_bytes, self._page, partial(find_file, host), policy
         )
         host.on_fleet_state(self.sources.repositories.forget_shared)
         self._hub = Hub(self.sources.repositories, self.send)
@@ -52,7 +55,7 @@ class MirrorParts:
             self.images, self.contents, self._sender, evidence, asks_login=asks_login
         )
         self.prefetcher = Prefetcher(host, self.images, self.contents)
-        self.imports = Imports(host, self.sources, self.prefetcher, self.contents)
+        self.imports = Imports(host, self.sources, self.prefetcher, self.contents, policy)
 
     async def close(self) -> None:
         """End all downloads, and the leases of this node."""

@@ -29,6 +29,7 @@ from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host, ImageAttempt, OriginProcess
 from strew.mirrors.hub_errors import reasons_for_clients
 from strew.mirrors.imports.handlers import ImportHandlers
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.protocol.messages import PeerId
 from strew.security.access.routes import HF_WRITES, OCI_WRITES
 from strew.settings.settings import Settings
@@ -41,10 +42,16 @@ if TYPE_CHECKING:
 
 class Mirrors:
     """Handlers to be given to the process, which `running` connects to it. Every process decides
-    who reads, if it is asked; only one with the setting `mirror` serves programs."""
+    who reads, if it is asked; only one with the setting `mirror` serves programs. `policy` is the
+    widest for any of its readings."""
 
-    def __init__(self, settings: Settings, role: CoordinatorRole = NODE) -> None:
-        self._settings, self._role = settings, role
+    def __init__(
+        self,
+        settings: Settings,
+        role: CoordinatorRole = NODE,
+        policy: LoginPolicy = LoginPolicy.NAMED,
+    ) -> None:
+        self._settings, self._role, self._policy = settings, role, policy
         self._leases = Leases(
             asyncio.get_running_loop().time,
             self._member,
@@ -73,7 +80,7 @@ class Mirrors:
     async def running(self, process: OriginProcess) -> AsyncIterator[None]:
         """Serve while the process runs."""
         host = Host(process)
-        self._running = running = _Running(host, self._settings, self._leases)
+        self._running = running = _Running(host, self._settings, self._leases, self._policy)
         try:
             works: dict[str, tasks.Work] = {
                 "reports of contents": running.reports.run,
@@ -153,9 +160,9 @@ class Mirrors:
 class _Running:
     """What exists while the process runs."""
 
-    def __init__(self, host: Host, settings: Settings, leases: Leases) -> None:
+    def __init__(self, host: Host, settings: Settings, leases: Leases, policy: LoginPolicy) -> None:
         self.host = host
-        self._settings = settings
+        self._settings, self._policy = settings, policy
         host.on_departure(leases.on_departed)
         self.reports = ContentReports(host, leases)
         self._parts: MirrorParts | None = None
@@ -173,7 +180,7 @@ class _Running:
 
                 if self._is_closed:
                     raise UnavailableError("this process stops", hint="try again")
-                self._parts = MirrorParts(self.host, self._settings, self.reports)
+                self._parts = MirrorParts(self.host, self._settings, self.reports, self._policy)
             return self._parts
 
     async def fetch_image(self, attempt: ImageAttempt) -> list[ArtifactId]:

@@ -206,9 +206,9 @@ def test_a_manifest_that_names_a_private_layer_does_not_get_it(
 def test_a_node_logs_in_to_a_registry_with_htpasswd(tmp_path: Path) -> None:
     with site_in(tmp_path) as site, Registry(tmp_path / "closed", has_login=True) as registry:
         app = App(registry.at, "app", registry.push("app:1", image(site.layer())))
-        docker_config(Path(site.fleet.env["HOME"], ".docker"), {registry.at: NODE})
-        for name in ("REGISTRY_AUTH_FILE", "DOCKER_CONFIG"):
-            site.fleet.env.pop(name, None)
+        docker_config(tmp_path / "logins", {registry.at: NODE})
+        site.fleet.env.pop("REGISTRY_AUTH_FILE", None)
+        site.fleet.env["DOCKER_CONFIG"] = str(tmp_path / "logins")
         node = site.node("node", "--mirror-upstream", registry.url, "--oci-private", "own")
         pull(Skopeo(tmp_path / "skopeo"), node, app)
 

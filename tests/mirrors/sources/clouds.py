@@ -17,6 +17,7 @@ from aiohttp.test_utils import RawTestServer
 
 from strew.mirrors.sources.buckets.buckets import Buckets
 from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.remote import Remote
 
 botocore_session = pytest.importorskip("botocore.session")
@@ -86,7 +87,7 @@ async def store() -> AsyncIterator[Store]:
 
 async def look_up(address: str) -> Remote:
     async with aclosing(Buckets(Allowed(["127.0.0.1", "store.test"]))) as buckets:
-        return await buckets.remote(address)
+        return await buckets.remote(address, policy=LoginPolicy.PERSONAL)
 
 
 def refusal(status: int, code: str, more: str = "") -> web.Response:

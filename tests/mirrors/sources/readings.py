@@ -20,6 +20,7 @@ from strew.mirrors.host import Host
 from strew.mirrors.imports import imports
 from strew.mirrors.parts import MirrorParts
 from strew.mirrors.service import _Running
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading import retries
 from strew.store.chunks.journal import WrittenRanges
 from tests.agent import gossiping_fleet
@@ -87,7 +88,7 @@ async def node_in(
         folder, mirror_upstream=("127.0.0.1",), **settings
     ) as process:
         host = Host(process)
-        running = _Running(host, process.settings, Leases(host.now))
+        running = _Running(host, process.settings, Leases(host.now), LoginPolicy.NAMED)
         try:
             async with asyncio.timeout(60.0):
                 yield Node(await running.parts())

@@ -22,6 +22,7 @@ from strew.errors import ConfigurationError, DeniedError, StrewError
 from strew.mirrors.sources.buckets.buckets import Buckets, access_to
 from strew.mirrors.sources.clouds import credentials
 from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.retries import SourceRefused
 from tests.mirrors.sources.clouds import Store, botocore_session, look_up, printing, refusal
 from tests.mirrors.sources.clouds import own_environment as own_environment
@@ -33,7 +34,7 @@ KEYS = {"AWS_ACCESS_KEY_ID": "variable", "AWS_SECRET_ACCESS_KEY": "made-up"}
 
 async def signed_head(address: str, below: str) -> tuple[str, dict[str, str]]:
     """The URL and the headers of a request for what is below the URL of a bucket."""
-    access, headers = access_to(address), dict[str, str]()
+    access, headers = access_to(address, LoginPolicy.PERSONAL), dict[str, str]()
     signer = access.log_in()
     return str(signer.sign("HEAD", URL(access.url + below, encoded=True), headers)), headers
 
@@ -208,7 +209,7 @@ async def test_credentials_are_renewed_before_they_expire(
     (tmp_path / ".aws/config").write_text(f"[default]\ncredential_process = {tmp_path}/keys")
     printing_keys(tmp_path / "keys", "first", Expiration=later)
     async with aclosing(Buckets(Allowed(["127.0.0.1", "store.test"]))) as buckets:
-        remote = await buckets.remote("s3://models/a")
+        remote = await buckets.remote("s3://models/a", policy=LoginPolicy.PERSONAL)
         printing_keys(tmp_path / "keys", "second", Expiration=later)
         now_s = clocks.monotonic_s()
         monkeypatch.setattr(credentials, "clocks", mock.Mock(monotonic_s=lambda: now_s + 1800))
@@ -233,7 +234,7 @@ async def test_refused_keys_are_read_again_once(
     store.answer, os.environ["AWS_ENDPOINT_URL"] = answer, store.url
     write("first")
     async with aclosing(Buckets(Allowed(["127.0.0.1"]))) as buckets:
-        remote = await buckets.remote("s3://models/a")
+        remote = await buckets.remote("s3://models/a", policy=LoginPolicy.PERSONAL)
         write("second" if is_rotated else "first")
         with nullcontext() if is_rotated else pytest.raises(DeniedError, match="InvalidAccessKey"):
             assert [piece async for piece in remote.read()] == [b"content"]

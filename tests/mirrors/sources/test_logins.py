@@ -9,6 +9,7 @@ import pytest
 
 from strew.content.image import parse_image
 from strew.errors import ConfigurationError
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.registry import logins
 from strew.mirrors.sources.registry.logins import REFRESH_USER, Login, login_in, login_of_machine
 
@@ -101,14 +102,18 @@ def test_an_identity_token_is_a_refresh_token(tmp_path):
 @pytest.mark.parametrize(
     "path", ["run/containers/auth.json", ".config/containers/auth.json", ".docker/config.json"]
 )
-def test_the_usual_files_count_unless_a_variable_names_another(tmp_path, path):
+@pytest.mark.guard("A service lends no login that was not named to it")
+def test_a_service_reads_the_usual_files_only_if_they_are_named(tmp_path, path):
     (tmp_path / path).parent.mkdir(parents=True)
     (tmp_path / path).write_text(json.dumps({"auths": {"ghcr.io": auth()}}))
     environ = {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path / "run")}
     repository = parse_image("ghcr.io/org/app").repository
-    assert login_of_machine(repository, environ) == ALICE
-    assert login_of_machine(repository, environ | {"DOCKER_CONFIG": str(tmp_path)}) is None
-    assert login_of_machine(repository, {"REGISTRY_AUTH_FILE": str(tmp_path / path)}) == ALICE
+    assert login_of_machine(repository, environ, LoginPolicy.PERSONAL) == ALICE
+    assert login_of_machine(repository, environ, LoginPolicy.NAMED) is None
+    other, named = {"DOCKER_CONFIG": str(tmp_path)}, {"REGISTRY_AUTH_FILE": str(tmp_path / path)}
+    assert login_of_machine(repository, environ | other, LoginPolicy.PERSONAL) is None
+    assert login_of_machine(repository, named, LoginPolicy.NAMED) == ALICE
+    assert login_of_machine(repository, named, LoginPolicy.ANONYMOUS) is None
 
 
 def test_credential_helpers_are_run(tmp_path, monkeypatch):

@@ -796,6 +796,12 @@ def shown_by() -> str:
     return shown.grant.by if shown is not None else ""
 
 
+def caller_has_scope() -> bool:
+    """Whether the caller's token is limited to some names."""
+    shown = _proved.get()
+    return shown is not None and bool(shown.grant.scope)
+
+
 def encrypted_for_caller(text: str) -> bytes | None:
     """A secret that only the sender of this request can read; None if the request is not signed."""
     shown = _proved.get()

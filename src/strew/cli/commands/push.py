@@ -62,7 +62,7 @@ app = command_app(
     "it meanwhile. Nodes that follow NAME:TAG install it once it is complete. This machine is not "
     "needed after the upload. "
     "The tracker reads addresses (https://, s3://BUCKET/PREFIX/, gs://, az://, "
-    "hf://ORG/MODEL@REVISION) itself, with the credentials of its machine.\n\n"
+    "hf://ORG/MODEL@REVISION) itself, with the logins that are named to it.\n\n"
     "A container image (oci://REGISTRY/NAME:TAG) needs no NAME:TAG. Nodes with --mirror oci fetch "
     "its layers, so that a later pull finds them there.",
 )

@@ -11,7 +11,7 @@ from aiohttp import web
 from strew.api.formats.mirror_values import ImportRequest
 from strew.api.formats.values import DIRECT, PATIENT
 from strew.api.server.bodies import body_of
-from strew.api.server.gate import Handler, named_in
+from strew.api.server.gate import Handler, caller_has_scope, named_in
 from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import (
@@ -40,7 +40,10 @@ class ImportHandlers:
         wanted = await _request_in(request)
         is_patient = PATIENT in request.query
         imports = await self._imports()
-        return json_response(await imports.ask(wanted, reference=reference, is_patient=is_patient))
+        report = await imports.ask(
+            wanted, reference=reference, has_scope=caller_has_scope(), is_patient=is_patient
+        )
+        return json_response(report)
 
     async def _import_model(self, request: web.Request) -> web.Response:
         """Import a model for a caller that may not publish, and so gets only what a hub gives to

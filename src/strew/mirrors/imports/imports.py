@@ -25,6 +25,7 @@ from strew.content.digest import ArtifactId
 from strew.content.image import is_image_address
 from strew.content.selection import Selection
 from strew.errors import (
+    DeniedError,
     InputChangedError,
     IntegrityError,
     StrewError,
@@ -39,6 +40,7 @@ from strew.mirrors.host import ContentHold, Host
 from strew.mirrors.imports.stored_files import remember_files
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources, lasting_part
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.remote import Remote
 from strew.mirrors.sources.reading.retries import Outages, Patience, SourceRefused, retried
 from strew.tasks import Tasks, in_thread
@@ -55,6 +57,11 @@ JOBS_MAX = 256
 
 CALLERS_MAX = 10_000
 
+_WITHOUT_LOGINS = (
+    "a token with a scope gets none of the logins that are named to that process: for a private "
+    "source use a token without a scope, or download the files and push them"
+)
+
 _log = Logger(__name__)
 
 
@@ -69,6 +76,7 @@ class _What(NamedTuple):
     reference: str
     """The name that the artifact is to get. Only with one are the credentials of this machine
     used."""
+    policy: LoginPolicy
     is_direct: bool
     """See strew.api.formats.values.DIRECT."""
     only_for: str
@@ -111,8 +119,14 @@ class Imports:
     """Runs the jobs of one process. The caller closes it."""
 
     def __init__(
-        self, host: Host, sources: Sources, prefetcher: Prefetcher, contents: Contents
+        self,
+        host: Host,
+        sources: Sources,
+        prefetcher: Prefetcher,
+        contents: Contents,
+        policy: LoginPolicy,
     ) -> None:
+        self._policy = policy
         self._host = host
         self._sources = sources
         self._prefetcher = prefetcher
@@ -130,11 +144,13 @@ class Imports:
         request: ImportRequest,
         *,
         reference: str = "",
+        has_scope: bool = False,
         is_direct: bool = False,
         is_patient: bool = False,
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
-        name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
+        name; if its token `has_scope`, it gets only what the source gives to everybody. Raises
+        UnavailableError if too many jobs run, and UsageError for a bad pattern."""
         what = _What(
             request.address,
             request.sha256,
@@ -142,6 +158,7 @@ class Imports:
             request.file_name,
             Selection.of(request.include, request.exclude),
             reference,
+            LoginPolicy.ANONYMOUS if has_scope else self._policy,
             is_direct,
             request.job if reference else "",  # the source may have changed since another job
         )
@@ -208,7 +225,7 @@ class Imports:
         what = job.what
         if what.reference and is_image_address(what.address):
             remote, prefetch = await self._prefetcher.remote(
-                what.address, what.reference, what.file_name
+                what.address, what.reference, what.file_name, what.policy
             )
             job.update(digest=prefetch.digest)
             return remote
@@ -217,6 +234,7 @@ class Imports:
         remote = await self._sources.remote(
             what.address,
             publishes=bool(what.reference),
+            is_anonymous=what.policy is LoginPolicy.ANONYMOUS,
             sha256=what.sha256,
             file_name=what.file_name,
             hf_cache=what.hf_cache,
@@ -292,6 +310,8 @@ class Imports:
         elif isinstance(error, IntegrityError) and job.what.address.startswith("http"):
             error = InputChangedError(error.message)  # the documented code of a wrong --digest
         hint = error.hint or ""
+        if isinstance(error, DeniedError) and job.what.policy is LoginPolicy.ANONYMOUS:
+            hint = "; ".join(filter(None, (hint, _WITHOUT_LOGINS)))
         if (
             isinstance(error, UnavailableError)
             and job.report.stage == "reading"
@@ -313,7 +333,8 @@ def _address_key(what: _What) -> str:
     remnant of the last one with this key."""
     selection = what.selection
     facts = lasting_part(what.address), selection.include, selection.exclude, bool(what.reference)
-    return hashlib.sha256(ascii(facts).encode()).hexdigest()
+    apart = "anonymous" if what.policy is LoginPolicy.ANONYMOUS else ""
+    return hashlib.sha256(f"{facts!a}{apart}".encode()).hexdigest()
 
 
 async def _named(remote: Remote, name: str) -> Remote:

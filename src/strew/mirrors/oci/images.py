@@ -49,6 +49,7 @@ from strew.mirrors.oci.presence import Presence
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.http.recent import Recent
 from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.retries import (
     HIDDEN,
@@ -58,7 +59,7 @@ from strew.mirrors.sources.reading.retries import (
     is_outage,
     retried,
 )
-from strew.mirrors.sources.registry.logins import REFRESH_USER, Login, login_of_machine
+from strew.mirrors.sources.registry.logins import HOW_TO_NAME, REFRESH_USER, Login, login_of_machine
 from strew.mirrors.sources.registry.registries import (
     ANY_MANIFEST,
     Kind,
@@ -276,7 +277,7 @@ class Images:
             except ConfigurationError as error:
                 _log.warning("no login for a registry", reason=str(error))
                 return f"this node has no login: {error.message}"
-            return login or f"this node has no login for {source.registry}"
+            return login or f"this node has no login for {source.registry}: {HOW_TO_NAME}"
 
         return await self._logins.get(repository, read, LOGIN_S)
 
@@ -406,12 +407,14 @@ class Images:
                 f"{registry} has not answered within {DESCRIBED_WITHIN_S:.0f} s"
             ) from None
 
-    async def resolve(self, image: Image) -> ImagePart:
+    async def resolve(self, image: Image, policy: LoginPolicy) -> ImagePart:
         """An image for a caller that may publish: this process asks the registry itself, with the
-        login of this machine. Its manifests can be read with `manifest`."""
+        login that `policy` allows. Its manifests can be read with `manifest`."""
         repository = image.repository
         self.registries.url_of(repository.registry)
-        login = await in_thread(login_of_machine, self.registries.at_source(repository))
+        login = await in_thread(
+            partial(login_of_machine, self.registries.at_source(repository), policy=policy)
+        )
 
         async def describe(rights: Rights) -> ImagePart:
             session = self.registries.session(repository, rights.login)

@@ -38,9 +38,11 @@ from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.host import Host, ImageAttempt
 from strew.mirrors.oci.images import ImagePart, Images, Rights
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.reading.retries import HIDDEN, SourceRefused
+from strew.mirrors.sources.registry.logins import HOW_TO_NAME
 from strew.protocol.prefetches import Prefetch, file_name_for, require_name_of
 from strew.settings.quantity import format_size
 from strew.tasks import together
@@ -68,13 +70,15 @@ class Prefetcher:
         self._contents = contents
         self._platforms = platforms_of(platform.machine())
 
-    async def remote(self, address: str, reference: str, push: str) -> tuple[Remote, Prefetch]:
+    async def remote(
+        self, address: str, reference: str, push: str, policy: LoginPolicy
+    ) -> tuple[Remote, Prefetch]:
         """The file to publish for an image, and its content. Its size is that for this machine's
         platform, or else for the first."""
         image = parse_image(address)
         require_name_of(image, reference)
-        with _reasons(image, "log in on that machine, as with 'docker login'"):
-            found = await self._images.resolve(image)
+        with _reasons(image, f"on the machine that reads it, {HOW_TO_NAME}"):
+            found = await self._images.resolve(image, policy)
             parts = await self._parts(found, any_platform=True)
         prefetch = Prefetch(str(image), found.descriptor.digest)
         body = msgspec.json.encode(prefetch)
@@ -90,7 +94,7 @@ class Prefetcher:
             raise ProtocolError(f"no valid digest was published for {image}")
         is_public_only = self._settings.oci_private == "skip"
         remedy = "start this node with --oci-private own, and " if is_public_only else ""
-        with _reasons(image, f"{remedy}log in on its machine, as with 'docker login'"):
+        with _reasons(image, f"{remedy}on its machine, {HOW_TO_NAME}"):
             rights = await self._images.rights_of_node(image.repository)
             found = await self._find(image, digest, rights)
         # a refusal from here on is worth a retry: it may be that of another node's login

@@ -16,6 +16,7 @@ from strew.mirrors.sources.http.urls import Urls
 from strew.mirrors.sources.hub.hub_token import renewed_token
 from strew.mirrors.sources.hub.models import at_hub, parse_address
 from strew.mirrors.sources.hub.repositories import HubCaller, ReadPage, Repositories
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.remote import Remote
 from strew.mirrors.sources.reading.retries import LONG, Patience, retried
 from strew.mirrors.sources.reading.stored_first import FindStored
@@ -42,7 +43,7 @@ class Sources:
     """All kinds of sources of one process. It must be created inside the event loop, and closed.
     `on_bytes` is told what sources send; `read_page` reads the public answers of the hub's API, if
     this node is not to do that itself. Files of hubs and buckets that `find_stored` finds are not
-    read from there."""
+    read from there. `policy` says which logins they are read with."""
 
     def __init__(
         self,
@@ -50,17 +51,28 @@ class Sources:
         on_bytes: Callable[[int], None],
         read_page: ReadPage | None = None,
         find_stored: FindStored | None = None,
+        policy: LoginPolicy = LoginPolicy.NAMED,
     ) -> None:
+        self._policy = policy
         hosts = settings.mirror_upstream
         self.upstream = Upstream(Allowed(hosts), on_bytes)
         self.urls = Urls(self.upstream)
         self._buckets = Buckets(self.upstream.allowed, on_bytes, find_stored)
         self.repositories = Repositories(
-            settings.hf_upstream, hosts, on_bytes, read_page, find_stored
+            settings.hf_upstream, hosts, on_bytes, read_page, find_stored, policy=policy
         )
-        self._published = Repositories(
-            settings.hf_upstream, hosts, on_bytes, None, find_stored, always_asks=True
-        )
+        self._published = {
+            each: Repositories(
+                settings.hf_upstream,
+                hosts,
+                on_bytes,
+                None,
+                find_stored,
+                always_asks=True,
+                policy=each,
+            )
+            for each in (policy, LoginPolicy.ANONYMOUS)
+        }
         """The repositories for what is to be published: only the hub has a say in its commit and
         digests."""
 
@@ -69,7 +81,8 @@ class Sources:
         await self.urls.close()
         await self._buckets.aclose()
         await self.repositories.close()
-        await self._published.close()
+        for repositories in self._published.values():
+            await repositories.close()
         await self.upstream.close()
 
     async def remote(
@@ -77,28 +90,31 @@ class Sources:
         address: str,
         *,
         publishes: bool,
+        is_anonymous: bool = False,
         sha256: str = "",
         file_name: str = "",
         hf_cache: bool = False,
         selection: Selection = EVERYTHING,
     ) -> Remote:
-        """What is at an address. Private repositories are read only for a caller that `publishes`.
-        Raises SourceRefused if the source refuses, NotFoundError if nothing is selected, or another
-        StrewError if it cannot be read."""
+        """What is at an address. Private repositories are read only for a caller that `publishes`,
+        and no login is used for one that also `is_anonymous`. Raises SourceRefused if the source
+        refuses, NotFoundError if nothing is selected, or another StrewError if it cannot be
+        read."""
+        policy = LoginPolicy.ANONYMOUS if is_anonymous else self._policy
         scheme = address.partition("://")[0].lower()
         if hf_cache and scheme != "hf":
             raise UsageError("--hf-cache is for hf:// addresses")
         if scheme == "hf":
-            repositories = self._published if publishes else self.repositories
-            token = await renewed_token(repositories.base)
+            repositories = self._published[policy] if publishes else self.repositories
+            token = await renewed_token(repositories.base, policy)
             caller = HubCaller(token, is_machine=True) if publishes else HubCaller()
             finding = partial(
                 at_hub, repositories, address, caller, as_cache=hf_cache, selection=selection
             )
             return await retried(finding, _RATE_LIMITS_ONLY)
         if scheme in BUCKET_SCHEMES:
-            return await self._buckets.remote(address, selection)
-        remote = await self._at_server(scheme, address, sha256, file_name)
+            return await self._buckets.remote(address, selection, policy)
+        remote = await self._at_server(scheme, address, sha256, file_name, policy)
         try:
             part = await in_thread(replace(remote, warnings=()).selected, selection)
             return replace(part, warnings=remote.warnings + part.warnings)
@@ -106,11 +122,13 @@ class Sources:
             await remote.aclose()
             raise
 
-    async def _at_server(self, scheme: str, address: str, sha256: str, name: str) -> Remote:
+    async def _at_server(
+        self, scheme: str, address: str, sha256: str, name: str, policy: LoginPolicy
+    ) -> Remote:
         if scheme not in ("http", "https"):
             raise unknown_scheme(scheme)
         try:
             url = url_from(address)
         except ValueError:
             raise UsageError("the address is not a valid URL") from None
-        return await self.urls.remote(url, sha256, name)
+        return await self.urls.remote(url, sha256, name, policy)

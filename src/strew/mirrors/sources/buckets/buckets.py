@@ -22,6 +22,7 @@ from strew.mirrors.sources.buckets.store_client import StoreClient
 from strew.mirrors.sources.clouds import azure, gcs
 from strew.mirrors.sources.clouds.cloud import BucketAccess
 from strew.mirrors.sources.http.upstream import Allowed
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.remote import (
     FILES_MAX,
@@ -63,12 +64,12 @@ def split(address: str) -> tuple[str, str, str]:
     return scheme.lower(), bucket, key
 
 
-def access_to(address: str) -> BucketAccess:
+def access_to(address: str, policy: LoginPolicy = LoginPolicy.NAMED) -> BucketAccess:
     """How this machine reaches the bucket of an address. To be called in a thread. Raises
     UsageError or ConfigurationError."""
     scheme, bucket, _ = split(address)
     if scheme != "s3":
-        return gcs.access_to(bucket) if scheme == "gs" else azure.access_to(bucket)
+        return (gcs if scheme == "gs" else azure).access_to(bucket, policy)
     if not importlib.util.find_spec("botocore"):
         raise ConfigurationError(
             "this process cannot read s3:// addresses",
@@ -76,7 +77,7 @@ def access_to(address: str) -> BucketAccess:
         )
     from strew.mirrors.sources.clouds import aws
 
-    return aws.access_to(bucket)
+    return aws.access_to(bucket, policy)
 
 
 class Buckets:
@@ -101,14 +102,19 @@ class Buckets:
         for client in list(self._clients.values()):
             await client.aclose()
 
-    async def remote(self, address: str, selection: Selection = EVERYTHING) -> Remote:
+    async def remote(
+        self,
+        address: str,
+        selection: Selection = EVERYTHING,
+        policy: LoginPolicy = LoginPolicy.NAMED,
+    ) -> Remote:
         """An object, or the selected ones below a prefix as a folder. Raises StrewError if nothing
         is there, or if the store does not say what is there."""
-        access = await in_thread(access_to, address)
+        access = await in_thread(access_to, address, policy)
         if access.authorities not in self._clients:
             self._clients[access.authorities] = StoreClient(access.authorities)
         store = ObjectStore(access, self._clients[access.authorities], self._allowed)
-        bucket = _Bucket(store, self._on_bytes, self._find_stored)
+        bucket = _Bucket(store, self._on_bytes, self._find_stored, policy is LoginPolicy.ANONYMOUS)
         try:
             await store.log_in()
             remote = await bucket.remote(split(address)[2], selection)
@@ -122,6 +128,9 @@ class _Bucket(msgspec.Struct, frozen=True):
     store: ObjectStore
     on_bytes: Callable[[int], None]
     find_stored: FindStored | None
+    is_anonymous: bool
+    """A store may show everybody the list of objects that only a login may read. So such a reading
+    has marks of its own."""
 
     async def remote(self, key: str, selection: Selection) -> Remote:
         """The object with a key, or the selected objects below it as a folder. An empty object with
@@ -280,7 +289,7 @@ class _Bucket(msgspec.Struct, frozen=True):
     def _mark(self, objects: Iterable[Listed]) -> str:
         """The mark that identifies this version of the objects. Data folders keep these marks, so
         their form must not change."""
-        digest = hashlib.sha256()
+        digest = hashlib.sha256(b"anonymous" if self.is_anonymous else b"")
         for found in objects:
             marks = (found.key, found.size_bytes, found.etag, str(found.modified))
             digest.update(repr((*marks, "folder") if found.is_folder else marks).encode())

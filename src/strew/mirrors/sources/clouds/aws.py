@@ -25,9 +25,17 @@ from yarl import URL
 
 from strew import clocks
 from strew.errors import ConfigurationError, DeniedError, StrewError, UnavailableError
-from strew.mirrors.sources.clouds.cloud import BucketAccess, endpoint_from, is_on
+from strew.mirrors.sources.clouds.cloud import (
+    BucketAccess,
+    credentials_hint,
+    endpoint_from,
+    first_of,
+    is_on,
+    skips_login,
+)
 from strew.mirrors.sources.clouds.credentials import ANONYMOUS, RequestSigner, fixed
 from strew.mirrors.sources.http.authorities import read_authorities
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.retries import BUSY
 
 AWS_HOST = "s3.amazonaws.com"
@@ -36,7 +44,13 @@ AWS_HOST = "s3.amazonaws.com"
 DIRECTORY_SESSION_S = 300.0
 
 _AT_AWS = re.compile(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
-_HINT = "it uses AWS_* variables, ~/.aws or its role; set AWS_SKIP_SIGNATURE to true to use none"
+_SKIP = "AWS_SKIP_SIGNATURE"
+_hint = partial(
+    credentials_hint,
+    variable=_SKIP,
+    personal="AWS_* variables, ~/.aws or its role",
+    named="AWS_* variables or its role, and a login in ~/.aws only if AWS_PROFILE names it",
+)
 
 _FOR_THE_COMMAND = ("mfa_serial", "login_session")
 """Keys of profiles for which a person logs in with the command `aws`, which keeps the result."""
@@ -46,7 +60,9 @@ class _Intercepted(Exception):
     """Stops a request before it is signed. It has the URL, the region and the kind of signature."""
 
 
-def access_to(bucket: str, region: str = "") -> BucketAccess:
+def access_to(
+    bucket: str, policy: LoginPolicy = LoginPolicy.NAMED, region: str = ""
+) -> BucketAccess:
     """Read this machine's settings for an S3 bucket. Call it in a thread. Raises ConfigurationError
     if the settings cannot be used."""
     session = Session()
@@ -76,7 +92,7 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
         "signature_version": signature not in ("v4", "s3v4", "v4-s3express"),
         "max_bandwidth": "max_bandwidth" in of_s3,
     }
-    is_unsigned = is_on(os.environ.get("AWS_SKIP_SIGNATURE"))
+    is_unsigned = skips_login(policy, _SKIP)
     upstreams: tuple[str, ...] = (f"{bucket}.{host}", host)
     if service == AWS_HOST:
         shared = (host, AWS_HOST) if is_unsigned else ()
@@ -91,9 +107,9 @@ def access_to(bucket: str, region: str = "") -> BucketAccess:
         headers={"x-amz-request-payer": "requester"} if pays else {},
         asks_for_checksums=str(validation).lower() != "when_required",
         authorities=_authorities(session),
-        log_in=fixed(ANONYMOUS) if is_unsigned else _Login(session, region, directory),
-        credentials_hint=_HINT,
-        relocated=partial(_relocated, session, bucket, region),
+        log_in=fixed(ANONYMOUS) if is_unsigned else _Login(session, region, directory, policy),
+        credentials_hint=_hint(policy),
+        relocated=partial(_relocated, session, bucket, policy, region),
         warnings=tuple(f"the AWS setting {key} is not used" for key in left_out if left_out[key]),
     )
 
@@ -125,11 +141,13 @@ def _intercepted_request(client: Any, bucket: str) -> tuple[str, str, str]:
     raise AssertionError("botocore has sent a request without signing it")
 
 
-def _relocated(session: Session, bucket: str, tried: str, named: str) -> BucketAccess | None:
+def _relocated(
+    session: Session, bucket: str, policy: LoginPolicy, tried: str, named: str
+) -> BucketAccess | None:
     """The settings for a bucket's region, if S3 names another than the one `tried`. S3 names the
     region of a bucket to everybody, even as it refuses the request."""
     if named:
-        return access_to(bucket, named) if named != tried else None
+        return access_to(bucket, policy, named) if named != tried else None
     once = {"total_max_attempts": 1}
     config = Config(signature_version=UNSIGNED, retries=once, connect_timeout=5, read_timeout=5)
     with closing(_client(session, config)) as client:
@@ -140,7 +158,7 @@ def _relocated(session: Session, bucket: str, tried: str, named: str) -> BucketA
         except exceptions.BotoCoreError:
             return None  # the caller reports the refusal that made it ask
     region = answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region", tried)
-    return access_to(bucket, region) if region != tried else None
+    return access_to(bucket, policy, region) if region != tried else None
 
 
 def _authorities(session: Session) -> str:
@@ -152,6 +170,20 @@ def _authorities(session: Session) -> str:
             f"cannot read the CA bundle {path!a}: {error.strerror}",
             hint="check AWS_CA_BUNDLE, ca_bundle in the AWS profile, and REQUESTS_CA_BUNDLE",
         ) from None
+
+
+def _hide_personal_logins(session: Session) -> None:
+    """Keep a new session from the files in the home folder, unless a variable names them, or a
+    profile in them."""
+    if first_of(os.environ, "AWS_PROFILE", "AWS_DEFAULT_PROFILE"):
+        return
+    files = {"config_file": "AWS_CONFIG_FILE", "credentials_file": "AWS_SHARED_CREDENTIALS_FILE"}
+    for setting, variable in files.items():
+        if not os.environ.get(variable):
+            session.set_config_variable(setting, os.devnull)
+    if not os.environ.get("BOTO_CONFIG"):
+        with _explaining():
+            session.get_component("credential_provider").remove("boto-config")
 
 
 def _leave_logins_to_the_command(session: Session) -> None:
@@ -180,7 +212,8 @@ class _Login:
     """Gets the credentials that sign requests to S3. `directory` names the bucket if it is one of
     S3 Express, which wants a session."""
 
-    def __init__(self, settings: Session, region: str, directory: str) -> None:
+    def __init__(self, settings: Session, region: str, directory: str, policy: LoginPolicy) -> None:
+        self._policy = policy
         self._settings = settings
         self._region = region
         self._directory = directory
@@ -191,11 +224,15 @@ class _Login:
         session = Session()  # a new one reads the files again, and asks the servers again
         session.register_component("data_loader", self._settings.get_component("data_loader"))
         session.set_config_variable("region", self._settings.get_config_variable("region"))
+        if self._policy is not LoginPolicy.PERSONAL:
+            _hide_personal_logins(session)
         found, credentials = _credentials(session)
         if found is None and self._method == "iam-role":
             raise UnavailableError("the metadata service gives no credentials")
         if found is None:
-            raise ConfigurationError("that machine has no credentials for S3", hint=_HINT)
+            raise ConfigurationError(
+                "that machine has no credentials for S3", hint=_hint(self._policy)
+            )
         self._method, expiry = found.method, getattr(found, "_expiry_time", None)
         valid_s = expiry.timestamp() - clocks.unix_s() if expiry else math.inf
         service, added = "s3", {}

@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 from email.utils import formatdate
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -18,7 +19,14 @@ from yarl import URL
 
 from strew import clocks
 from strew.errors import ConfigurationError
-from strew.mirrors.sources.clouds.cloud import BucketAccess, endpoint_from, first_of, is_on
+from strew.mirrors.sources.clouds.cloud import (
+    BucketAccess,
+    credentials_hint,
+    endpoint_from,
+    first_of,
+    is_on,
+    skips_login,
+)
 from strew.mirrors.sources.clouds.credentials import (
     ANONYMOUS,
     LogIn,
@@ -26,12 +34,14 @@ from strew.mirrors.sources.clouds.credentials import (
     fixed,
     with_token,
 )
+from strew.mirrors.sources.login_policy import LoginPolicy
 
 AZURE_SUFFIX = "core.windows.net"
 CONNECTION_STRING = "AZURE_STORAGE_CONNECTION_STRING"
 API_VERSION = "2023-11-03"
 
 _OTHER_SUFFIXES = (".core.usgovcloudapi.net", ".core.chinacloudapi.cn", ".storage.azure.net")
+_SKIP = "AZURE_SKIP_SIGNATURE"
 _LEFT_OUT = ("AZURE_USERNAME",)
 
 
@@ -46,16 +56,16 @@ class _Account(NamedTuple):
     signature: str = ""
 
 
-def access_to(container: str) -> BucketAccess:
+def access_to(container: str, policy: LoginPolicy = LoginPolicy.NAMED) -> BucketAccess:
     """Read this machine's settings for an Azure container. Call it in a thread. Raises
     ConfigurationError if the settings cannot be used."""
     text = os.environ.get(CONNECTION_STRING)
-    account = _from_connection_string(text) if text else _from_variables()
+    account = _from_connection_string(text) if text else _from_variables(policy)
     endpoint = endpoint_from(account.endpoint, "Azure Blob Storage")
     host = endpoint.host or ""
     name = account.name or endpoint.name or host.partition(".")[0]
     log_in = account.log_in
-    if is_unsigned := is_on(os.environ.get("AZURE_SKIP_SIGNATURE")):
+    if is_unsigned := skips_login(policy, _SKIP):
         log_in = fixed(ANONYMOUS)
     elif account.key:
         log_in = fixed(_with_key(name, account.key))
@@ -74,8 +84,13 @@ def access_to(container: str) -> BucketAccess:
         upstreams=(own,) if needs_name else (own, host),
         headers={"x-ms-version": API_VERSION},
         log_in=log_in,
-        credentials_hint="it uses AZURE_* variables, 'az login' or its managed identity; "
-        "set AZURE_SKIP_SIGNATURE to true to use none",
+        credentials_hint=credentials_hint(
+            policy,
+            _SKIP,
+            personal="AZURE_* variables, 'az login' or its managed identity",
+            named="AZURE_* variables or its managed identity, and 'az login' only with "
+            "AZURE_STORAGE_AUTH_MODE=login",
+        ),
         warnings=tuple(f"{name} is not used" for name in _LEFT_OUT if os.environ.get(name)),
     )
 
@@ -101,7 +116,7 @@ def _from_connection_string(text: str) -> _Account:
     return _Account(name, endpoint, fixed(ANONYMOUS), key, signature)
 
 
-def _from_variables() -> _Account:
+def _from_variables(policy: LoginPolicy) -> _Account:
     if is_on(_value("AZURE_STORAGE_USE_EMULATOR")):
         raise _no_shorthand("AZURE_STORAGE_USE_EMULATOR")
     name = _value("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME")
@@ -112,10 +127,11 @@ def _from_variables() -> _Account:
     key = _value("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY")
     signature = _value("AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_SAS_KEY")
     token = _value("AZURE_STORAGE_TOKEN")
-    return _Account(name, endpoint, fixed(with_token(token)) if token else _log_in, key, signature)
+    log_in = fixed(with_token(token)) if token else partial(_log_in, policy)
+    return _Account(name, endpoint, log_in, key, signature)
 
 
-def _log_in() -> RequestSigner:
+def _log_in(policy: LoginPolicy) -> RequestSigner:
     from strew.mirrors.sources.clouds import azure_tokens
 
     tenant = _value("AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID")
@@ -125,7 +141,8 @@ def _log_in() -> RequestSigner:
     if tenant and client and (file or secret):
         return azure_tokens.of_application(tenant, client, secret)
     wish = _value("AZURE_USE_AZURE_CLI")
-    if is_on(wish) if wish else _is_logged_in():
+    may_look = policy is LoginPolicy.PERSONAL or _value("AZURE_CONFIG_DIR")
+    if is_on(wish) if wish else may_look and _is_logged_in():
         return azure_tokens.of_command()
     return azure_tokens.of_machine(client)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from strew.errors import ConfigurationError, DeniedError
 from strew.mirrors.sources.clouds.credentials import LogIn
 from strew.mirrors.sources.http.upstream import Allowed
 from strew.mirrors.sources.http.web import REASON_CHARS_MAX
+from strew.mirrors.sources.login_policy import LoginPolicy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,6 +66,19 @@ def in_brackets(*texts: str) -> str:
 def is_on(text: str | None) -> bool:
     """Whether the value of a variable means true."""
     return (text or "").lower() in ("true", "1", "yes", "y", "on")
+
+
+def skips_login(policy: LoginPolicy, variable: str) -> bool:
+    """Whether requests go without credentials, by the policy or by a cloud's own variable."""
+    return policy is LoginPolicy.ANONYMOUS or is_on(os.environ.get(variable))
+
+
+def credentials_hint(policy: LoginPolicy, variable: str, *, personal: str, named: str) -> str:
+    """The hint that says where the credentials come from. `variable` turns them off."""
+    if policy is LoginPolicy.ANONYMOUS:
+        return "no credentials were sent"
+    sources = personal if policy is LoginPolicy.PERSONAL else named
+    return f"it uses {sources}; set {variable} to true to use none"
 
 
 def first_of(environ: Mapping[str, str], *names: str) -> str:

@@ -1,4 +1,4 @@
-"""Logins for web servers, from the file in NETRC or else ~/.netrc.
+"""Logins for web servers, from the file in NETRC, or for a command else from ~/.netrc.
 
 Python's own module is not used. Unlike curl it takes the last entry of a host, and drops
 backslashes from passwords. Its errors also quote the file.
@@ -21,6 +21,7 @@ from strew.errors import ConfigurationError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.http.signed_urls import without_signature
 from strew.mirrors.sources.http.upstream import REDIRECTS_MAX, Allowed, Follows, Upstream, always
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.store.system.textfile import decode_text
 from strew.tasks import in_thread
 
@@ -50,7 +51,8 @@ class _Entry:
 class WithLogins:
     """A web.Opener for one URL. Each host to which the URL redirects gets its own login."""
 
-    def __init__(self, upstream: Upstream, url: URL) -> None:
+    def __init__(self, upstream: Upstream, url: URL, policy: LoginPolicy) -> None:
+        self._policy = policy
         self.on_bytes = upstream.on_bytes
         self.windows = upstream.windows
         self.last_url = url
@@ -83,7 +85,9 @@ class WithLogins:
             return WebLogin("", "a login follows a redirect to another port only with TLS")
         login = self._by_origin.get(url.origin())
         if login is None:
-            login = await in_thread(login_for, url, self._upstream.allowed, is_redirected)
+            login = await in_thread(
+                login_for, url, self._upstream.allowed, is_redirected, self._policy
+            )
             self._by_origin[url.origin()] = login
         return login
 
@@ -92,11 +96,18 @@ class WithLogins:
         return (await self.login_at(url)).header
 
 
-def login_for(url: URL, allowed: Allowed, is_redirected: bool = False) -> WebLogin:
+def login_for(
+    url: URL, allowed: Allowed, is_redirected: bool = False, policy: LoginPolicy = LoginPolicy.NAMED
+) -> WebLogin:
     """The login of this process for a URL. Whoever chooses the URL must not get the password: it is
     sent without TLS only where that is `allowed`, and `default` counts only for a host that is
     listed by itself, and not after a redirect. This blocks."""
     named, host = os.environ.get("NETRC"), url.raw_host or ""
+    if policy is LoginPolicy.ANONYMOUS:
+        return WebLogin("", "no login was sent")
+    if policy is LoginPolicy.NAMED and not named:
+        wish = f"set NETRC for that process to a file that has 'machine {host}'"
+        return WebLogin("", f"if it needs a login, {wish}: a service does not read ~/.netrc")
     path = named or os.path.expanduser("~/.netrc")
     missing = f"if it needs a login, add 'machine {host}' to {path} of that process"
     try:

@@ -28,6 +28,7 @@ from strew.mirrors.sources.http.recent import Recent
 from strew.mirrors.sources.http.signed_urls import valid_for_s, without_signature
 from strew.mirrors.sources.http.upstream import Upstream
 from strew.mirrors.sources.http.web import Location
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Description, Expected
 from strew.mirrors.sources.reading.remote import Remote, RemoteFile
 from strew.mirrors.sources.reading.retries import SourceRefused
@@ -90,15 +91,18 @@ class Urls:
         identity = f"signed {known.version} {unsigned}"
         return replace(location, fixed=True, known=known, identity=identity)
 
-    async def remote(self, url: URL, sha256: str = "", name: str = "") -> Remote:
+    async def remote(
+        self, url: URL, sha256: str = "", name: str = "", policy: LoginPolicy = LoginPolicy.NAMED
+    ) -> Remote:
         """The file at a URL, which must have this digest if one is given. `name` is the one that
-        the user has chosen for it. It is read with the login of this process, so the caller must
-        have the right to publish. Raises StrewError if it cannot be read.
+        the user has chosen for it. It is read with the login that `policy` allows, so the caller
+        must have the right to publish. Raises StrewError if it cannot be read.
 
         Only a digest shows that the file is still the one that was read before. Web servers make
         their ETags of a time and a size, which a reproducible build keeps."""
-        address = hashlib.sha256(f"{without_signature(url)} {sha256}".encode()).hexdigest()
-        logins = WithLogins(self._upstream, url)
+        rights = " anonymous" if policy is LoginPolicy.ANONYMOUS else ""
+        address = hashlib.sha256(f"{without_signature(url)} {sha256}{rights}".encode()).hexdigest()
+        logins = WithLogins(self._upstream, url, policy)
         left_s = valid_for_s(url, clocks.unix_s()) - LAST_RANGE_S
         one_request = OneRequest(clocks.monotonic_s() + left_s)
         location = Location(logins, url, expected=Expected(sha256=sha256))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from strew.errors import ConfigurationError, UsageError
 from strew.logs import Logger
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.settings.hub import ENDPOINT, PUBLIC_HUB, endpoint_in, is_own_mirror, is_same_server
 from strew.settings.setting import parse_hub
 from strew.store.system.textfile import decode_text
@@ -19,19 +20,25 @@ _PUBLIC_PREFIX = "hf_"
 _log = Logger(__name__)
 
 
-async def renewed_token(hub: str) -> str:
+async def renewed_token(hub: str, policy: LoginPolicy) -> str:
     """Like `token_of_machine`, after huggingface_hub has renewed a login that expires."""
-    return await in_detached_thread(token_of_machine, hub, _login_by_library)
+    return await in_detached_thread(token_of_machine, hub, policy, _login_by_library)
 
 
-def token_of_machine(hub: str, saved_login: Callable[[], str] | None = None) -> str:
-    """The token that Hugging Face's own client would use here, if it belongs to `hub`.
+def token_of_machine(
+    hub: str, policy: LoginPolicy = LoginPolicy.NAMED, saved_login: Callable[[], str] | None = None
+) -> str:
+    """The token that Hugging Face's own client would use here, if it belongs to `hub` and `policy`
+    allows it. HF_HOME names no login: it is set to move the cache.
 
     Raises ConfigurationError if HF_ENDPOINT is invalid and no setting names another hub, as the
     public hub is then not the one that was meant, and if the saved login is not in UTF-8."""
+    if policy is LoginPolicy.ANONYMOUS:
+        return ""
     is_public = is_same_server(hub, PUBLIC_HUB)
     given = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
-    token = "".join((given or (saved_login or _saved_login)()).split())
+    may_read = policy is LoginPolicy.PERSONAL or os.environ.get("HF_TOKEN_PATH")
+    token = "".join((given or ((saved_login or _saved_login)() if may_read else "")).split())
     if not (endpoint := endpoint_in(os.environ)):
         return token if given or is_public else ""  # the login was made at the public hub
     try:

@@ -80,7 +80,7 @@ async def at_hub(
     snapshot, address = await _resolved(repositories, parse_address(text), caller)
     repository, path = address.repository, address.path
     # what was read with the machine's token is not for a caller without it
-    rights = "" if snapshot.is_public or caller.token else "anonymous"
+    rights = "" if snapshot.is_known_as_public or caller.token else "anonymous"
     mark = f"{repositories.base} {repository.name} {snapshot.commit} {rights} {path}"
     single = await snapshot.file(path) if path else None
     name = (path or repository.id).rpartition("/")[2]

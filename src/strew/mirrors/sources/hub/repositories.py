@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import hashlib
+import hmac
 import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
@@ -40,6 +41,7 @@ from strew.mirrors.sources.http.web import (
     refusal_in,
 )
 from strew.mirrors.sources.hub.hub_token import renewed_token, token_of_machine
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.retries import BRIEF, HIDDEN, SourceRefused, retried
 from strew.mirrors.sources.reading.stored_first import FindStored
@@ -200,7 +202,8 @@ def checked_path(path: str) -> str:
 class Repositories:
     """The hub at `base`, and the `hosts` that it may redirect to besides HUB_HOSTS. Without
     `read_page` this node reads all pages itself. With `always_asks` no earlier answer says what a
-    branch or a tag stands for, not even while the hub is down. The caller closes it.
+    branch or a tag stands for, not even while the hub is down. `policy` says which token this
+    machine has. The caller closes it.
 
     Methods raise SourceRefused with the hub's answer, or another StrewError."""
 
@@ -213,8 +216,9 @@ class Repositories:
         find_stored: FindStored | None = None,
         *,
         always_asks: bool = False,
+        policy: LoginPolicy = LoginPolicy.NAMED,
     ) -> None:
-        self.base = base
+        self.base, self.policy = base, policy
         self._always_asks = always_asks
         self.find_stored = find_stored
         host = URL(base).host or ""
@@ -338,8 +342,15 @@ class CommitView:
         self._access = access
         self._token = _token_for(access, caller)
         self._machine_token = (
-            caller.token if caller.is_machine else token_of_machine(repositories.base)
+            caller.token
+            if caller.is_machine
+            else token_of_machine(repositories.base, repositories.policy)
         )
+
+    @property
+    def is_known_as_public(self) -> bool:
+        """Whether the hub has said that everybody may read the files."""
+        return self._access is _Access.PUBLIC
 
     @property
     def is_public(self) -> bool:
@@ -392,20 +403,29 @@ class CommitView:
         token = self._machine_token if self._access is _Access.PUBLIC else ""
         if self._token:
             identity, token = f"private {self.repository.name} {identity}", self._machine_token
+            if not token and self._is_users_token():
+                token = self._token
             if not token:
                 raise DeniedError(
                     "this node has no token for the hub, which private and gated repositories need",
-                    hint="set HF_TOKEN for it, with no HF_ENDPOINT of another hub; "
-                    "its service reads /etc/strew/sources.env",
+                    hint="set HF_TOKEN or HF_TOKEN_PATH for it, with no HF_ENDPOINT of another "
+                    "hub; its service reads /etc/strew/sources.env",
                 )
         part_of = f"hf://{self.repository.name}@{self.commit[:7]}"[:PART_OF_MAX]
         return Location(
             *(self._hub.upstream, url, part_of, True, file.expected, token),
-            renew_token=partial(renewed_token, self._hub.base),
+            renew_token=partial(renewed_token, self._hub.base, self._hub.policy),
             identity=identity,
             file_keys=self._file_keys(file),
             find_stored=self._hub.find_stored,
         )
+
+    def _is_users_token(self) -> bool:
+        """Whether the caller has shown the saved login of this process's user. Reading with it then
+        lends nothing. Other callers' tokens would put private files into a fleet whose operator has
+        not asked for that."""
+        saved = token_of_machine(self._hub.base, LoginPolicy.PERSONAL)
+        return hmac.compare_digest(_digest(saved), _digest(self._token))
 
     def _file_keys(self, file: HubFile) -> tuple[str, ...]:
         """The keys under which this caller may find a file of any commit; the first is for what it

@@ -135,7 +135,7 @@ class SourceRefused(UnavailableError):
             return DeniedError(
                 f"{self.message}: this needs a permission",
                 hint=self.hint
-                or "use a signed URL; for a hub, set HF_TOKEN for that process, "
+                or "use a signed URL; for a hub, set HF_TOKEN or HF_TOKEN_PATH for that process, "
                 "with no HF_ENDPOINT of another hub",
             )
         return UnavailableError(self.message, hint="try again later" if self.is_outage else "")

@@ -20,6 +20,7 @@ import msgspec
 from strew.content.image import DOCKER_HUB, Repository, parse_registry
 from strew.errors import ConfigurationError, UsageError
 from strew.logs import Logger
+from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.settings.config import CREDENTIALS
 from strew.store.system.textfile import decode_text
 
@@ -35,6 +36,11 @@ REFRESH_USER = "<token>"
 UNIT_LOGINS = Path("/etc/strew/registries.json")
 """The file with the logins of strew's services. The systemd units also get a copy of it as a
 credential, which is made at their start."""
+
+HOW_TO_NAME = (
+    "log in as with 'docker login', and name the file in REGISTRY_AUTH_FILE for that process; "
+    f"its service reads {UNIT_LOGINS}"
+)
 
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 _OAUTH_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
@@ -102,11 +108,15 @@ def login_in(header: str) -> Login | None:
 
 
 def login_of_machine(
-    repository: Repository, environ: Mapping[str, str] = os.environ
+    repository: Repository,
+    environ: Mapping[str, str] = os.environ,
+    policy: LoginPolicy = LoginPolicy.NAMED,
 ) -> Login | None:
     """The login of the first file that has one. To be called in a thread. Raises
     ConfigurationError for a file that cannot be read, or a credential helper that fails."""
-    for path in _paths(environ):
+    if policy is LoginPolicy.ANONYMOUS:
+        return None
+    for path in _paths(environ, policy):
         if login := _login_in(*_read(path), repository):
             return login
     return None
@@ -135,7 +145,7 @@ def _login_in(
     return written
 
 
-def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
+def _paths(environ: Mapping[str, str], policy: LoginPolicy) -> Iterator[Path]:
     """The files that may have logins, in order. A variable that is set names the only place."""
     home = Path(environ.get("HOME") or os.path.expanduser("~"))
     file, folder = environ.get("REGISTRY_AUTH_FILE"), environ.get("DOCKER_CONFIG")
@@ -148,6 +158,8 @@ def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
         return
     if CREDENTIALS in environ:
         yield _file_of_unit(Path(environ[CREDENTIALS], UNIT_LOGINS.name))
+    if policy is not LoginPolicy.PERSONAL:
+        return
     runtime = environ.get("XDG_RUNTIME_DIR")
     yield Path(
         f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", "auth.json"
