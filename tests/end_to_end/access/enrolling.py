@@ -26,8 +26,8 @@ DAY_S = 86_400.0
 class Computer(Host):
     """Its services listen on the default ports, and are not waited for, since many cannot join."""
 
-    def __init__(self, world: World, name: str, number: int) -> None:
-        super().__init__(world, name, f"10.1.0.{number}", Site("one"), STREW_AT="")
+    def __init__(self, world: World, name: str, number: int, site: Site | None = None) -> None:
+        super().__init__(world, name, f"10.1.0.{number}", site or Site("one"), STREW_AT="")
 
     def serve(self, *more: str, **env: str) -> None:
         words = ("serve", "--listen=0.0.0.0:7300", f"--data={self.data}", *more)

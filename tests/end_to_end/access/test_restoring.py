@@ -16,10 +16,13 @@ from strew.discovery.gossip.protocol import Named
 from strew.fleet_key import FleetKey
 from strew.protocol.records import Revocation, Spent
 from strew.security.access.tokens import id_of
+from strew.security.certificates.holding import HeldCertificate
 from strew.security.trust.keys import member_key
 from strew.security.trust.signing import Signatory
-from tests.end_to_end.access.enrolling import TRACKER, Computer, states
+from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, lock, skip, states
 from tests.end_to_end.access.enrolling import computers as computers
+from tests.virtual.machines import Site
+from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
 
@@ -89,6 +92,7 @@ def test_a_node_that_was_off_ends_the_token_and_what_it_has_made(computers: list
     one.stop()
     restore(tracker)
     time.sleep(1)
+    tracker.printed("forget", one.machine.host, code=0, STREW_DATA=str(tracker.data))
     tracker.token("read", "--name=after", f"--token={admin}")
     one.node()
     time.sleep(10)
@@ -161,6 +165,101 @@ def test_the_fleet_key_revokes_no_token(computers: list[Computer]) -> None:
     time.sleep(10)
     assert signed.reference in (tracker.data / NAMES_FILE).read_text()
     assert states(tracker) == {"ci": ("live", 0)}
+
+
+def push_with(laptop: Computer, code: int, **env: str) -> str:
+    (laptop.home / "app.txt").write_text("text")
+    return laptop.printed("push", "app.txt", "app:1", f"--at={TRACKER}", code=code, **env)
+
+
+def restore_without(node: Computer, tracker: Computer, *tokens: str) -> None:
+    """Revoke tokens after a backup, and restore that while the only node is off."""
+    back_up(tracker)
+    time.sleep(35)
+    for token in tokens:
+        tracker.admin("token", "revoke", id_of(token))
+    time.sleep(5)
+    node.stop()
+    restore(tracker)
+    time.sleep(5)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
+@pytest.mark.parametrize("days", [0, 30])
+def test_no_token_counts_until_a_machine_answers(computers: list[Computer], days: int) -> None:
+    """After 30 days the node needs a new certificate before it can answer."""
+    tracker, one, two, three, laptop = computers
+    lock(tracker, one)
+    lost, kept = (tracker.token("publish", "--for=90d") for _ in range(2))
+    reader, joiner = tracker.token("read"), tracker.token("join", "--uses=2", "--for=90d")
+    restore_without(one, tracker, lost, reader, joiner)
+    if days:
+        tracker.stop()
+        skip(days * DAY_S, computers)
+        tracker.serve()
+    assert "strew forget" in push_with(laptop, 5, STREW_TOKEN=lost)
+    push_with(tracker, 5, STREW_TOKEN=lost)
+    laptop.printed("ls", f"--at={TRACKER}", code=5, STREW_TOKEN=reader)
+    two.service = two.spawn(*two.node_words(), STREW_JOIN_TOKEN=joiner)
+    three.node(STREW_JOIN_TOKEN=tracker.token("join"))  # it knows no more than the backup
+    assert three.certified and HeldCertificate(two.data).certified is None
+    push_with(laptop, 5, STREW_TOKEN=lost)
+    one.node()
+    time.sleep(5)
+    assert "was revoked" in push_with(laptop, 6, STREW_TOKEN=lost)
+    push_with(laptop, 0, STREW_TOKEN=kept)
+    assert HeldCertificate(two.data).certified is None
+
+
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
+def test_the_fleet_key_publishes_only_from_the_trackers_machine(computers: list[Computer]) -> None:
+    tracker, one, *_, laptop = computers
+    tracker.serve()
+    one.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    restore_without(one, tracker)
+    push_with(laptop, 5, STREW_FLEET_KEY=tracker.key)
+    push_with(tracker, 0, STREW_FLEET_KEY=tracker.key)
+    tracker.printed("forget", one.machine.host, code=0, STREW_DATA=str(tracker.data))
+    push_with(laptop, 0, STREW_FLEET_KEY=tracker.key)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
+def test_a_node_behind_nat_confirms_by_gossip(computers: list[Computer], virtual: World) -> None:
+    tracker, *_, laptop = computers
+    far = Computer(virtual, "far", 9, Site("far", nat="10.9.0.1"))
+    tracker.serve()
+    far.node(STREW_JOIN_TOKEN=tracker.token("join"))
+    lost, kept = (tracker.token("publish") for _ in range(2))
+    restore_without(far, tracker, lost)
+    push_with(laptop, 5, STREW_TOKEN=lost)
+    far.node()
+    assert "was revoked" in push_with(laptop, 6, STREW_TOKEN=lost)
+    time.sleep(600)
+    tracker.stop()
+    tracker.serve()
+    time.sleep(5)
+    push_with(laptop, 0, STREW_TOKEN=kept)
+
+
+@pytest.mark.slow
+@pytest.mark.guard("Revocations survive a restored backup")
+def test_restored_trackers_do_not_confirm_each_other(computers: list[Computer]) -> None:
+    tracker, one, second, _, laptop = computers
+    lock(tracker, one)
+    second.serve(f"--join={TRACKER}", STREW_JOIN_TOKEN=tracker.token("join", "--tracker"))
+    token = tracker.token("publish")
+    time.sleep(30)
+    for computer in (one, second, tracker):
+        computer.stop()
+    second.serve(f"--join={TRACKER}")
+    tracker.serve()
+    time.sleep(30)
+    assert "what was revoked" in push_with(laptop, 5, STREW_TOKEN=token)
+    one.node()
+    push_with(laptop, 0, STREW_TOKEN=token)
 
 
 def test_a_name_that_does_not_fit_the_history_is_refused(computers: list[Computer]) -> None:

@@ -1,10 +1,9 @@
 """Keeps the tokens of a tracker and the fleet's records of them alike (strew.protocol.records).
 
 What the tracker has revoked or used becomes a record. A record that says more than the tracker
-knows comes from before a restored backup, and is applied. A tracker cannot tell a restored data
-folder from its own. So at each start it asks some machines for their records, and requests with
-tokens or that publish wait for that. A request that takes access away is answered only when some
-machines have its records.
+knows comes from before a restored backup, and is applied. At each start the tracker asks some
+machines for their records (strew.agent.trust.confirmation). A request that takes access away is
+answered only when some machines have its records.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Never
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.agent.trust.confirmation import ASKED_MAX, Confirmation
 from strew.agent.trust.eviction import CertificateEviction
 from strew.api.client.client import Clients
 from strew.api.formats.values import EvictionRequest
@@ -26,6 +26,7 @@ from strew.errors import StrewError
 from strew.logs import Logger
 from strew.node import Remembered
 from strew.protocol.envelope import takes_access
+from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Admits, Publication
 from strew.protocol.records import Revocation, Signed, Spent
@@ -40,9 +41,9 @@ if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
     from strew.tracker.service import Tracker
 
-ASKED_MAX, ANSWERS_ENOUGH = 8, 2
-"""Machines that are asked at once, and the answers after which the others are not waited for. One
-machine may have missed a record. Gossip brings what these two have missed too."""
+ANSWERS_ENOUGH = 2
+"""The answers after which the other machines are not waited for. One machine may have missed a
+record. Gossip brings what these two have missed too."""
 
 ASKED_WITHIN_S = 3.0
 """Longest wait for them. It must stay well below the 10 s for which a command waits."""
@@ -62,9 +63,9 @@ _log = Logger(__name__)
 
 class Revocations:
     """Keeps the `vault` of a `tracker` in step with the fleet's records. `member` is the key that
-    every holder of the fleet key has, which cannot end a token. Until `run` has asked the fleet,
-    the tracker's gate holds tokens. Nothing is written unless the tracker `can_sign`, as nobody
-    would accept it."""
+    every holder of the fleet key has, which cannot end a token. Until the fleet has answered, the
+    tracker's gate holds tokens. Nothing is written unless the tracker `can_sign`, as nobody would
+    accept it."""
 
     def __init__(
         self,
@@ -97,31 +98,28 @@ class Revocations:
         self._counted: object = None
         """The serial of the enrolled machines, and the join tokens, at the last count."""
         self._comparing = asyncio.Lock()
-        tracker.gate.knows_revocations.clear()
+        self._confirmation = Confirmation(
+            tracker, vault, self._ask_any, self._told_by, self._apply_alone
+        )
         tracker.gate.spread = self._spread
 
     async def run(self, seeds: Sequence[Address]) -> Never:
         """Ask the fleet, and then compare until cancelled. `seeds` are further members to ask."""
-        gate = self._tracker.gate
-        try:
-            if not gate.knows_revocations.is_set():
-                await self._ask_fleet(seeds)
-                with contextlib.suppress(StrewError):  # the next comparison reports it
-                    await self._apply_records()
-        finally:
-            gate.knows_revocations.set()
+        await self._confirmation.begin(seeds)
         await run_checks(self._look, asyncio.Event(), LOOK_EVERY_S)
 
     # --- at the start ----------------------------------------------------------------------------
 
-    async def _ask_fleet(self, seeds: Sequence[Address]) -> None:
-        known = self._tracker.fleet.away(returning=True)
-        random.shuffle(known)
-        known.sort(key=lambda node: node.away_s)  # first those that were here last
-        addresses = [*seeds, *(Address(node.host, node.port) for node in known)][:ASKED_MAX]
-        answers = await _ask_some(self._ask, addresses)
-        if known and not answers:
-            _log.info("no machine has answered yet: revocations are those of the data folder")
+    def _told_by(self) -> list[PeerId]:
+        node = self._driver.node
+        return node.gossip.told_by if node is not None and node.gossip is not None else []
+
+    async def _apply_alone(self) -> None:
+        async with self._comparing:
+            await self._apply_records()
+
+    async def _ask_any(self, addresses: list[Address]) -> bool:
+        return await _ask_some(self._ask, addresses) > 0
 
     async def _ask(self, address: Address) -> bool:
         """Take over the records of a machine. Returns whether it has answered with them."""
@@ -187,6 +185,8 @@ class Revocations:
 
     async def _look(self) -> None:
         await self._compare()
+        if not self._confirmation.is_confirmed:
+            await self._confirmation.look()
         if self._can_sign():
             await self._evict_unawares()
             await self._evict.keep()

@@ -37,7 +37,7 @@ from strew.security.access.joining import (
     proves,
     statement_of,
 )
-from strew.security.access.tokens import Record
+from strew.security.access.tokens import BY_FLEET_KEY, Record
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.uses import TokenUse
 from strew.security.vault import Vault
@@ -162,6 +162,7 @@ class JoinHandlers:
         said, machine = asked.join, asked.machine
         if said.id == MEMBER_ID:
             verifier = member_verifier(self._key)
+            await self._confirm(request, BY_FLEET_KEY)
             self._check_member(verifier, asked)
             applicant = applicant_in(machine.request.encode())
             is_new = await in_thread(issuer.holders.get, machine.node) is None
@@ -232,9 +233,14 @@ class JoinHandlers:
                 hint="start this node with a join token: 'strew token new --role join'",
             )
 
+    async def _confirm(self, request: web.Request, by: str) -> None:
+        if self._gate.confirm is not None:
+            await self._gate.confirm(request, "enrol", by)
+
     async def _use(self, request: web.Request, record: Record, holder: Holder | None = None) -> int:
         """Take a use of a join token, and return its number. Raises DeniedError, with the reason,
         if the token has ended."""
+        await self._confirm(request, record.id)
         issuer, source = self._issuer(), source_of(request)
         use = TokenUse(record.id, record.joined, source, holder)
         if issuer is None:

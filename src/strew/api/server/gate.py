@@ -260,6 +260,9 @@ class Gate:
         """Set once this process knows the fleet's revocations. While it is clear, requests that
         depend on tokens, evictions or the lock wait."""
         self.knows_revocations.set()
+        self.confirm: Callable[[web.Request, str, str], Awaitable[None]] | None = None
+        """While a tracker may have missed revocations: gets a request, its operation, and the id of
+        its token or BY_FLEET_KEY. It raises CutOffError unless that may count."""
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
         self.callers = Callers()
@@ -323,6 +326,9 @@ class Gate:
             if not self.knows_revocations.is_set() and self._may_be_revoked(row, request):
                 await self.knows_revocations.wait()
             self._admit(row, request)
+            if self.confirm is not None and (by := shown_by()):
+                await self.confirm(request, row.op, by)
+                self._check_again(request)
             if self.guard.confinement is not None:
                 self.guard.confinement.check_request(row.op, request.match_info.get("id"))
                 request[_IS_CONFINED] = True
@@ -401,8 +407,8 @@ class Gate:
                 self._open.pop(token_id, None)
 
     def _check_again(self, request: web.Request) -> None:
-        """Refuse a request whose token has ended, or whose fleet was locked, while the body
-        came."""
+        """Refuse a request whose token has ended, or whose fleet was locked, while it
+        waited."""
         if self._is_locked and (shown := _proved.get()) is not None:
             if not _is_secured(request):
                 raise _locked_out("it takes only TLS, so use https://")

@@ -277,6 +277,7 @@ class Gossip:
         self._left = False
         self._unapplied: deque[Iterator[None]] = deque()
         """Exchanges of which not all entries are applied."""
+        self._told_by: BoundedMap[PeerId, None] = BoundedMap(SEEDS_MAX)
         self._early_names: deque[Named] = deque(maxlen=APPLIED_AT_ONCE)
         """Names from the partner of the first exchange, which wait for its end. A seed that was
         alone still has old ones to tell, and this node would install the first that it hears of."""
@@ -451,6 +452,11 @@ class Gossip:
     def is_up_to_date(self) -> bool:
         """Whether an exchange has succeeded since this node started or woke."""
         return self._schedule.is_up_to_date
+
+    @property
+    def told_by(self) -> list[PeerId]:
+        """The last members that have begun an exchange, and whose names this node has since."""
+        return [] if self._unapplied else list(self._told_by)
 
     @property
     def names_sum(self) -> int:
@@ -688,8 +694,11 @@ class Gossip:
             answer = Entries(self.me)
         elif isinstance(message, Summary):
             answer = msgspec.structs.replace(self._table_sync.differences(message), seen=event.seen)
+            if not answer.names:
+                self._told_by[sender.id] = None
         elif isinstance(message, Entries):
             self._apply(message, now)
+            self._told_by[sender.id] = None
             answer = self._table_sync.wanted(message.wanted)
         else:
             answer = Entries(self.me)  # Differences is a response, and needs none
