@@ -186,6 +186,8 @@ class JoinHandlers:
     ) -> int:
         """Take a use of a join token, and return its number. Raises DeniedError, with the reason,
         if the token has ended."""
+        if self._gate.confirm is not None:
+            await self._gate.confirm(request, "enrol", record.id)
         source = source_of(request)
         use = TokenUse(record.id, record.joined, source, holder)
         if USE_TOKEN in request:

@@ -236,6 +236,9 @@ class Gate:
         """Set once this process knows the fleet's revocations. While it is clear, requests that
         depend on tokens or evictions wait."""
         self.knows_revocations.set()
+        self.confirm: Callable[[web.Request, str, str], Awaitable[None]] | None = None
+        """While a tracker may have missed revocations: gets a request, its operation, and the id of
+        its token or certificate. It raises CutOffError unless that may count."""
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
         self.on_refused: Callable[[RefusedMachine], None] = lambda machine: None
@@ -309,6 +312,9 @@ class Gate:
             if not self.knows_revocations.is_set() and self._may_be_revoked(row, request):
                 await self.knows_revocations.wait()
             self._admit(row, request)
+            if self.confirm is not None and (by := shown_by()):
+                await self.confirm(request, row.op, by)
+                self._check_again(row, request)
             if self.guard.confinement is not None:
                 self.guard.confinement.check_request(row.op, request.match_info.get("id"))
                 request[_IS_CONFINED] = True
