@@ -197,7 +197,8 @@ class Gossiping:
         assert node is not None and node.gossip is not None
         tried = random.sample(earlier, len(earlier))
         for attempt, address in enumerate(itertools.cycle(tried), 1):
-            await asyncio.sleep(EARLIER_PAUSES.pause_s(1 + attempt // EARLIER_TRIED))
+            if self._seeds or attempt > 1:  # a first node has no other way to its fleet
+                await asyncio.sleep(EARLIER_PAUSES.pause_s(1 + attempt // EARLIER_TRIED))
             living = {(member.host, member.port) for member in node.gossip.members()}
             has_seed = node.gossip.me.sponsor or not living.isdisjoint(self._resolved())
             if has_seed or (living and attempt > min(len(tried), EARLIER_TRIED)):

@@ -180,6 +180,10 @@ class NodeProcess(MemberProcess):
                 "signatures", partial(keep_signatures, signatory, clocks.unix_s, renew)
             )
 
+    async def _save(self) -> None:
+        self.fleet.update_followers()  # the next run looks for them
+        await super()._save()
+
     async def _restore_holds(self) -> None:
         """Hold what pods have mounted, and answer their driver from now on."""
         volumes = Volumes(

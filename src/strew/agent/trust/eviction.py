@@ -27,7 +27,7 @@ from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.api.handlers.tokens import token_report
 from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.announce.naming import next_version
-from strew.errors import DeniedError, DiskError, UsageError
+from strew.errors import ConfigurationError, DeniedError, DiskError, UsageError
 from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.envelope import envelope_of
@@ -82,6 +82,12 @@ class CertificateEviction:
             raise UsageError("a process cannot evict itself", hint="use --at with another one")
         issuer, vault, evictions = self._issuer(), self._vault, self._protection.evictions
         holder = await in_thread(issuer.holders.get, request.peer) if issuer is not None else None
+        if holder is not None and not holder.token and self._protection.key_counts:
+            raise ConfigurationError(
+                f"{request.name or request.peer} came with the fleet key, and could come back with "
+                "it under a new id",
+                hint="run 'strew lock' first: the key then stops counting, and all machines stay",
+            )
         token = vault.record(request.peer)
         ending, kept = self._tokens_of(request, holder)
         report = EvictionReport(
