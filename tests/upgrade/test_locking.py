@@ -110,7 +110,8 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     copied = node(keyless, "copied", tracker, **key)
     keyless.begin(tracker, (by_token, copied))
     (keyless.fleet.folder / "page").write_text("signed only with the key")
-    assert keyless.run(copied, "push", "page", "web:1", is_old=True).code == 0
+    words = ("push", "page", "web:1", "--fleet-key", key["STREW_FLEET_KEY"])
+    assert keyless.run(copied, *words, is_old=True).code == 0
     until(lambda: "web:1" in keyless.run(tracker, "ls", is_old=True).out, "gossip")
     has_enrolled(copied)
     ids, before = {id_of(each) for each in (tracker, by_token, copied)}, belongings(copied)
