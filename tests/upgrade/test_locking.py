@@ -19,7 +19,15 @@ from tests.support.machines import Machine
 from tests.support.ports import own_port
 from tests.support.processes import PATIENCE_S, Done, run, until
 from tests.support.strict import shown, variables
-from tests.upgrade.upgrades import DEADLINE, Upgrade, active, belongings, upgraded
+from tests.upgrade.upgrades import (
+    DEADLINE,
+    MISMATCH,
+    Upgrade,
+    active,
+    belongings,
+    readiness,
+    upgraded,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -117,9 +125,9 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     ids, before = {id_of(each) for each in (tracker, by_token, copied)}, belongings(copied)
 
     upgraded(copied)  # it trusts no key now, and knows no issuer
-    assert copied.names("web:1") and belongings(copied) == before
     copied.restart()
-    assert copied.names("app:0") and belongings(copied) == before
+    until(lambda: MISMATCH.search(readiness(copied)), "the node to say why it is not ready")
+    assert belongings(copied) == before
     upgraded(tracker)
     upgraded(by_token)
     assert "its key no longer publishes" in tracker.running.errors
@@ -134,6 +142,7 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     fresh = keyless.fleet.member("fresh", by=[tracker.at], follow="web:*")
     until(lambda: fresh.shows(keyless.fleet.folder / "page"), "the countersigned version")
     assert not (by_token.data / "fleet.key").exists()
+    assert not any("no longer published" in each.errors for each in keyless.fleet.started)
 
 
 @LOCKS
