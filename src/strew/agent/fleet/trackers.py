@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 from collections.abc import Callable
 from functools import partial
@@ -101,6 +102,9 @@ _NEW_AUTHORITY = (
     "warning repeats, run 'strew doctor'"
 )
 
+ENROL_WITHIN_S = 5.0
+"""How long a new node whose fleet key is refused waits for the verdict of an issuer."""
+
 DENIAL_LOG_INTERVAL_S = 60.0
 """Minimum time between two warnings that a tracker denies access."""
 
@@ -150,6 +154,7 @@ class Trackers:
         self._settings = settings
         self._facts = facts
         self._obstacle = obstacle
+        self._first_denial_s = math.inf
         self._driver = driver
         self._connections = clients
         self._port = port
@@ -356,6 +361,9 @@ class Trackers:
         self._warn_of_denial(tracker, error)
         if self._admitted or self.refused.done() or isinstance(self._obstacle(), UnavailableError):
             return
+        self._first_denial_s = min(self._first_denial_s, now := self._driver.now())
+        if self._has_key and not self._obstacle() and now < self._first_denial_s + ENROL_WITHIN_S:
+            return  # it may yet get in with a token; see strew.agent.trust.enrolment
         try:
             await self.client(tracker).names()
         except DeniedError:
@@ -376,12 +384,16 @@ class Trackers:
         self._denial_logged_s = now
         error = self._obstacle() or error
         may_be_key = isinstance(error, DeniedError) and not error.message.endswith(LIVES_THERE)
-        remedy = _NEW_KEY if may_be_key and self._settings.profile != "strict" else error.hint
+        remedy = _NEW_KEY if may_be_key and self._has_key else error.hint
         if error.message.endswith(UNKNOWN_CA) and self._settings.tls_cert is None:
             remedy = _NEW_AUTHORITY
         _log.warning(
             "access denied, trying again", tracker=tracker, reason=error.message, remedy=remedy
         )
+
+    @property
+    def _has_key(self) -> bool:
+        return self._settings.fleet_key is not None and self._settings.tls_cert is None
 
     def _joined_before(self) -> bool:
         """Whether this node was let into a fleet before it was restarted."""
