@@ -19,7 +19,15 @@ from tests.support.machines import Machine
 from tests.support.ports import own_port
 from tests.support.processes import PATIENCE_S, Done, run, until
 from tests.support.strict import shown, variables
-from tests.upgrade.upgrades import DEADLINE, Upgrade, active, belongings, upgraded
+from tests.upgrade.upgrades import (
+    DEADLINE,
+    MISMATCH,
+    Upgrade,
+    active,
+    belongings,
+    readiness,
+    upgraded,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -110,15 +118,16 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     copied = node(keyless, "copied", tracker, **key)
     keyless.begin(tracker, (by_token, copied))
     (keyless.fleet.folder / "page").write_text("signed only with the key")
-    assert keyless.run(copied, "push", "page", "web:1", is_old=True).code == 0
+    words = ("push", "page", "web:1", "--fleet-key", key["STREW_FLEET_KEY"])
+    assert keyless.run(copied, *words, is_old=True).code == 0
     until(lambda: "web:1" in keyless.run(tracker, "ls", is_old=True).out, "gossip")
     has_enrolled(copied)
     ids, before = {id_of(each) for each in (tracker, by_token, copied)}, belongings(copied)
 
     upgraded(copied)  # it trusts no key now, and knows no issuer
-    assert copied.names("web:1") and belongings(copied) == before
     copied.restart()
-    assert copied.names("app:0") and belongings(copied) == before
+    until(lambda: MISMATCH.search(readiness(copied)), "the node to say why it is not ready")
+    assert belongings(copied) == before
     upgraded(tracker)
     upgraded(by_token)
     assert "its key no longer publishes" in tracker.running.errors
@@ -133,6 +142,7 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     fresh = keyless.fleet.member("fresh", by=[tracker.at], follow="web:*")
     until(lambda: fresh.shows(keyless.fleet.folder / "page"), "the countersigned version")
     assert not (by_token.data / "fleet.key").exists()
+    assert not any("no longer published" in each.errors for each in keyless.fleet.started)
 
 
 @LOCKS
