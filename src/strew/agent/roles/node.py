@@ -172,7 +172,8 @@ class NodeProcess(MemberProcess):
     async def _start_tasks(self) -> None:
         await super()._start_tasks()
         assert self.gossiping is not None
-        earlier = [Address(n.host, n.port) for n in self.fleet.followers.away(returning=True)]
+        away = self.fleet.followers.away(returning=True)
+        earlier = [Address(node.host, node.port) for node in away if node.id != self.identity.node]
         self.spawn(self.gossiping.find_earlier(earlier))
         if self.custody is not None:
             signatory, renew = self.trusting.signatory, partial(self.publisher.renew, self.names)

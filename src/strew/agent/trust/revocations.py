@@ -94,6 +94,8 @@ class Revocations:
         self._counted: object = None
         """The serial of the enrolled machines, and the join tokens, at the last count."""
         self._comparing = asyncio.Lock()
+        self._answered: list[Address] = []
+        """The machines that have answered at the start. They connect a moment later."""
         self._confirmation = Confirmation(
             tracker, vault, self._ask_any, self._told_by, self._apply_alone
         )
@@ -130,6 +132,7 @@ class Revocations:
                 self._names.add(record)
                 self._driver.tell(Remembered(record, ()))
                 await asyncio.sleep(0)
+        self._answered = [*dict.fromkeys((address, *self._answered))]
         return True
 
     # --- before an answer ------------------------------------------------------------------------
@@ -141,7 +144,7 @@ class Revocations:
         records = [record for record in map(self._names.index().get, references) if record]
         fleet = self._tracker.fleet
         others = [Address(node.host, node.port) for node in fleet.nodes() if node.id != fleet.own]
-        asked = random.sample(others, min(len(others), ASKED_MAX))
+        asked = random.sample(others, min(len(others), ASKED_MAX)) or self._answered[:ASKED_MAX]
         if records and asked and not await _ask_some(partial(self._gets, records), asked):
             _log.warning("no machine has confirmed a revocation yet: make a new backup")
 
