@@ -192,9 +192,12 @@ class Vault:
             return record.joined + 1
 
     def raise_uses(self, token_id: str, joined: int) -> None:
-        """Record that a join token has had at least this many uses, unless it has expired."""
+        """Record that a join token has had at least this many uses, unless it has expired. An
+        admin token, with which the node beside an issuer joins, is never used up."""
         record, now = self.record(token_id), self._clock()
-        if record is not None and record.joined < joined and record.state(now) != "expired":
+        if record is None or record.role != "join":
+            return
+        if record.joined < joined and record.state(now) != "expired":
             self.spend(token_id, Spent(joined=joined), now)
 
     def spend(self, token_id: str, spent: Spent, at_s: float) -> list[Record]:
