@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from strew.net.ports.port import Port
+from strew.security.trust.keys import SigningKey
 from tests.cli.followed import fleet_with_node
 from tests.cli.terminals import OnTerminal
 from tests.support.machines import Fleet
@@ -64,9 +65,7 @@ def test_serve_says_first_how_to_join(fleet: Fleet) -> None:
     assert listening["type"] == "listening"
     publisher = fleet.ask("key", "show", str(fleet.home / ".local/share/strew/serve/publisher.key"))
     assert listening["publisher"] == publisher["key"]
-    assert listening["join"] == (
-        f"strew node --join {fleet.at} --trust {publisher['key']} --follow '*' --into DIR"
-    )
+    assert listening["join"] == f"strew token new --role join --at {fleet.at}"
     assert not (fleet.data / "fleet.key").exists()
 
 
@@ -301,13 +300,11 @@ def test_ls_show_and_status_tell_what_there_is(fleet: Fleet, published: dict[str
     assert shown["entries"][0]["path"] == "app.bin" and shown["chunks"] == published["chunks"]
     assert "-rw-r--r--  2.86 MiB  app.bin" in fleet.call_plain("show", published["artifact"]).out
     publisher = fleet.serve.events[0]["publisher"]
-    for key, trusted in (((), [False, True]), (("--trust", publisher), [True, False])):
+    stranger = SigningKey(bytes(32)).public.text
+    for key, trusted in (((), True), (("--trust", stranger), False)):
         shown = fleet.ask("show", "app:1", *key)
         for signers in (shown["signers"], shown["manifest_signers"]):
-            assert [(signer["trusted"], signer["member"]) for signer in signers] == [
-                (trusted[0], False),
-                (trusted[1], True),
-            ]
+            assert [(each["trusted"], each["member"]) for each in signers] == [(trusted, False)]
     assert "(trusted)" in fleet.call_plain("show", "app:1", "--trust", publisher).out
     swarm = fleet.ask("status", "app:1")
     assert swarm["nodes"][0]["origin"] and swarm["nodes"][0]["state"] == "seeding"
@@ -397,7 +394,7 @@ def test_get_stays_until_it_is_told_to_end(fleet: Fleet, published: dict[str, An
         (("get", "app:1", "--deadline", "soon"), 2, "usage"),
         (("get", "elsewhere:1", "--at", "127.0.0.1:1"), 5, "unavailable"),
         (("get", "app:1", "-o", "never", "--from", "127.0.0.1:1"), 5, "unavailable"),
-        (("get", "app:1", "--fleet-key", "0" * 64), 6, "denied"),
+        (("get", "app:1", "--token", "0" * 16 + "." + "A" * 43), 6, "denied"),
         (("get", "app:1", "-o", "late", "--rate", "64K", "--deadline", "300ms"), 10, "deadline"),
         (("push", "nothing-here", "a:1"), 3, "not-found"),
         (("push", "app.bin", "Bad Name:1"), 2, "usage"),

@@ -47,7 +47,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         ("key issue box --ca ca --scope _", "--scope"),
         ("mirror remove --root . _", "argument"),
         ("verify --repair _", "argument"),
-        ("evict _ --off --new-key", "argument"),
+        ("evict _ --off", "argument"),
         ("status _", "argument"),
         ("rm app:1 _", "argument"),
         ("gc _", "argument"),

@@ -5,10 +5,13 @@ from __future__ import annotations
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from strew.cli.terminal.tables import table
 from strew.security.access.tokens import id_of, is_token
 from strew.security.audit import AUDIT_FILE
 from strew.security.certificates.own import files_in, has_enrolled
@@ -92,7 +95,41 @@ def test_access_says_what_a_token_can_do(fleet: Fleet, words: str, can: str) -> 
         line for line in fleet.call_plain("access").out.splitlines() if line.startswith(token)
     ]
     assert line.endswith(f"  can {can}")
-    assert fleet.ask("token", "revoke", token)["can"] == "do nothing"
+    assert fleet.ask("token", "revoke", token)["can"] == "do nothing: it is revoked"
+
+
+def test_access_fits_a_terminal(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    made(
+        fleet,
+        "--role",
+        "join",
+        "--uses",
+        "500",
+        "--ephemeral",
+        "--name",
+        "image-of-the-web-servers",
+    )
+    count = len(fleet.ask("access")["tokens"])
+    monkeypatch.setattr("strew.cli.commands.access.table", partial(table, columns=79))
+    monkeypatch.setattr("strew.cli.views.access.table", partial(table, columns=79))
+    lines = fleet.call_plain("access").out.splitlines()
+    assert max(map(len, lines)) < 80 and f"{count} tokens" in lines
+    below = next(after for line, after in pairwise(lines) if line.endswith("web-servers"))
+    assert below == "  can let in 500 machines, which can download all names"
+
+
+@pytest.mark.slow
+@pytest.mark.guard("false success")
+def test_the_admin_token_outlasts_the_nodes_that_join_with_it(fleet: Fleet) -> None:
+    before = (fleet.data / ADMIN_FILE).read_text().strip()
+    fleet.node("beside").kill()
+    node = joining(fleet, made(fleet, "--role", "join"), data="n4.data")  # this counts all uses
+    try:
+        node.event("listening")
+    finally:
+        node.kill()
+    states = {row["id"]: row["state"] for row in fleet.ask("token", "ls")["tokens"]}
+    assert states[id_of(before)] == "live"
 
 
 def test_with_an_admin_token_goes_what_it_made_and_lists_say_what_that_is(fleet: Fleet) -> None:

@@ -110,9 +110,7 @@ def test_a_log_line_has_no_password(form: str, capsys: pytest.CaptureFixture[str
 
 def test_a_shell_completes_no_name_that_it_would_run(monkeypatch: pytest.MonkeyPatch) -> None:
     names = ["app:1", "$(touch${IFS}pwned):1", "a b:1", "x\n;id:1", "lib/x:2"]
-    answer = json.dumps([{"reference": name} for name in names]).encode()
-    monkeypatch.setenv("STREW_FLEET_KEY", "0" * 64)
-    monkeypatch.setattr(completion, "_first_answer", lambda *_: answer)
+    monkeypatch.setattr(completion, "_published", lambda _: names)
     assert completion.candidates("strew get ") == ["app:1", "lib/x:2"]
 
 

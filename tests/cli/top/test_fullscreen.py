@@ -141,7 +141,7 @@ async def test_what_is_not_there_ends_the_page_with_the_reason(crowd: Crowd) -> 
 
 async def test_a_tracker_that_is_gone_is_reported_on_the_list() -> None:
     async with aiohttp.ClientSession() as session:
-        client = NodeClient(session, Address("127.0.0.1", 9), None)
+        client = NodeClient(session, Address("127.0.0.1", 9), tls=Negotiator(keyring_of()))
         async with Top(client).run_test(size=(80, 24)) as pilot:
             await until(pilot, lambda: "cannot be reached" in text_of(pilot, "#head"), "the error")
 

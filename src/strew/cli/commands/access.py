@@ -44,10 +44,11 @@ async def access(
     if not out.json:
         keys = [(key.key, key.names, "this process" if key.is_own else "-") for key in report.keys]
         sections = (
-            _section("machine", machine_table(machines)),
-            _section("token", token_table(report.tokens)),
+            _section("machine", len(machines), machine_table(machines)),
+            _section("token", len(report.tokens), token_table(report.tokens)),
             _section(
                 "signing key",
+                len(keys),
                 table([("KEY", "TRUSTED FOR", "HELD BY"), *keys], cuts=("TRUSTED FOR",)),
             ),
         )
@@ -60,6 +61,6 @@ async def access(
     )
 
 
-def _section(noun: str, lines: list[str]) -> str:
+def _section(noun: str, count: int, lines: list[str]) -> str:
     """A table below the number of its rows; only the number if it has none."""
-    return "\n".join([counted(len(lines) - 1, noun), *(lines if lines[1:] else ())])
+    return "\n".join([counted(count, noun), *(lines if count else ())])

@@ -121,8 +121,8 @@ async def new(
     out.result(**token_facts(created), token=created.token)
 
 
-@app.command(show=False)
-def read(*_: Annotated[str, Parameter(allow_leading_hyphen=True)]) -> None:
+@app.command(show=False, usage="strew token read")
+def read(*_: Annotated[str, Parameter(show=False, allow_leading_hyphen=True)]) -> None:
     """Fail with the command that makes a read token."""
     raise UsageError(
         "there is no 'strew token read'",

@@ -24,8 +24,8 @@ def token_table(tokens: Sequence[TokenReport]) -> list[str]:
     now_s = clocks.unix_s()
     return table(
         [titles, *(_token_row(token, now_s) for token in tokens)],
-        cuts=("NAME", "STATE", "ROLE"),
-        drops=("SCOPE", "MADE", "USED FROM", "MADE BY"),
+        cuts=("NAME",),
+        drops=("SCOPE", "STATE", "MADE", "USED FROM", "MADE BY"),
         notes=[f"can {rights_of(token)}" for token in tokens],
         notes_title="RIGHTS",
     )
@@ -35,7 +35,7 @@ def rights_of(token: TokenReport) -> str:
     """What a token can do now, as the words after "can"."""
     scope = token.scope.replace(",", ", ")
     if token.state != "live":
-        return "do nothing"
+        return f"do nothing: it is {token.state}"
     if token.role == "admin":
         return "evict machines, and make and revoke tokens of any role"
     if token.role == "join":
