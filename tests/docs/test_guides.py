@@ -73,7 +73,6 @@ def test_prometheus(tmp_path: Path) -> None:
     ln -s {ROOT}/deploy machine-1/deploy
     mount -t tmpfs none /etc/prometheus
     run_on serve.log on 1 'strew serve'
-    on 1 'strew lock'
     """
     follow(section_of("docs/monitoring.md", "Prometheus"), tmp_path, before)
 

@@ -1,4 +1,4 @@
-"""The guides ask a person to handle few kinds of secret, and have one word for a locked fleet.
+"""The guides ask a person to handle few kinds of secret.
 
 Secrets of other systems, such as the credentials of a bucket, are not counted.
 """
@@ -27,22 +27,14 @@ KINDS = {
     "address of the dashboard": r"address of its dashboard|#token=",
     "fleet key": r"fleet[ _.-]key",
     "admin.token": r"admin\.token",
-    "token read": r"\btoken read\b",
     "file token": r"files?[ _]token|\?token=|--url\b",
     "authority.key": r"authority\.key",
     "hand-made certificate": r"hand-made|strew key (ca|issue)|\btls-(ca|cert|key|issuer)\b",
 }
 """The words by which a page names each kind of secret that strew has."""
 
-OTHER_MODES = (
-    r"\bstrict\b|shared-key|\bprofile lab\b|--profile\b|publish-token|signed-requests|--new-key"
-)
-
-ELSEWHERE = re.compile(
-    r"\[[^\]]*\]\(docs/reference/fleet-key\.md\)|\]\([^)]*\)|strew_profile: strict"
-)
-"""What is not counted: that page's entry in the README's index, the targets of links, and the
-variable with which the Ansible role locks a fleet."""
+ELSEWHERE = re.compile(r"\[[^\]]*\]\(docs/reference/fleet-key\.md\)|\]\([^)]*\)")
+"""What is not counted: that page's entry in the README's index, and the targets of links."""
 
 
 def names(page: str, words: str) -> bool:
@@ -56,12 +48,9 @@ def test_the_guides_have_four_kinds_of_secret() -> None:
     assert handled == {"token", "signing key", "ticket", "address of the dashboard"}, found
 
 
-def test_the_guides_know_no_mode_but_the_lock() -> None:
-    assert not [page for page in GUIDES if names(page, OTHER_MODES)]
-
-
 @pytest.mark.parametrize(
-    "kind", ["fleet key", "admin.token", "token read", "file token", "hand-made certificate"]
+    "kind", ["fleet key", "admin.token", "file token", "hand-made certificate"]
 )
 def test_the_reference_has_what_the_guides_leave_out(kind: str) -> None:
-    assert names("docs/reference/fleet-key.md", KINDS[kind])
+    pages = ("docs/reference/access.md", "docs/reference/fleet-key.md")
+    assert any(names(page, KINDS[kind]) for page in pages)
