@@ -12,6 +12,7 @@ from typing import Literal
 import aiohttp
 import msgspec
 
+from strew.agent.trust.trusting import open_trusting
 from strew.api.server.gate import Gate
 from strew.content.reference import Address
 from strew.dashboard import assets
@@ -100,10 +101,10 @@ class Process:
 async def process(
     folder: Path, *, is_tracker: bool, hand_made: Issuer | None = None
 ) -> AsyncIterator[Process]:
-    """An issuer of the fleet of KEY, or a process with a certificate that is `hand_made`."""
+    """A member of the fleet of KEY, or a process with a certificate that is `hand_made`."""
     publisher = Anchor(member_key(OTHER_KEY).public)
     settings = msgspec.structs.replace(
-        settings_in(folder), trust=(publisher,), mirror=("url", "hf", "oci")
+        settings_in(folder), fleet_key=KEY.text, trust=(publisher,), mirror=("url", "hf", "oci")
     )
     if hand_made is not None:
         files = hand_made.files("it")
@@ -115,6 +116,7 @@ async def process(
         stack.callback(store.close)
         role = running_tracker if is_tracker else running_node
         pages = {**assets.handlers(keyring_of()), **Mirrors(settings).handlers()}
-        agent = await stack.enter_async_context(role(settings, store, KEY, pages=pages))
+        trusting = stack.enter_context(open_trusting(settings, folder, publishes=is_tracker))
+        agent = await stack.enter_async_context(role(settings, store, KEY, trusting, pages=pages))
         session = await stack.enter_async_context(aiohttp.ClientSession(headers={HEADER: OWN.text}))
         yield Process(Address(*agent.address), agent.gate, session, is_tracker)

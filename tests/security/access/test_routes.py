@@ -33,11 +33,12 @@ from strew.security.access.routes import (
 )
 from strew.security.access.tokens import DAY_S, id_of
 from strew.security.certificates.authority import Authority
+from strew.security.certificates.credentials import load
 from strew.security.certificates.identity import TRACKER_HOST, Certified
 from strew.security.certificates.keyring import Keyring
 from tests.discovery.announce.makers import artifact_id, peer_id
 from tests.security.access.services import ARTIFACT, Tls, certificate_for, path_of, process
-from tests.security.certificates.issued import Issuer
+from tests.security.certificates.issued import Issuer, utc
 from tests.support.keyrings import KEY, keyring_of
 from tests.tracker.served import listening, tracker_keyring
 
@@ -97,7 +98,7 @@ def tokens(the_gate: Gate, monkeypatch: pytest.MonkeyPatch) -> Iterator[Credenti
     yield Credential("expired", None, text)
 
 
-def without_tokens(the_gate: Gate) -> Iterator[Credential]:
+def without_tokens(the_gate: Gate, *, is_issuer: bool) -> Iterator[Credential]:
     """The certificates of a fleet's own authority, and addresses."""
     vault, keyring = the_gate.guard.vault, the_gate._credentials._keyring
     assert vault is not None
@@ -115,7 +116,8 @@ def without_tokens(the_gate: Gate) -> Iterator[Credential]:
         yield shown(f"of a token for {scope}", (READ, GUEST, PUBLISH), own, scope)
     revoked = vault.revoke(vault.make("publish")[0].id)
     yield shown("of a revoked token", None, certificate_for(revoked.id))
-    yield shown("of an unknown token", None, certificate_for("8" * 16))
+    unknown = None if is_issuer else (READ, GUEST, PUBLISH)  # only issuers have all records
+    yield shown("of an unknown token", unknown, certificate_for("8" * 16))
     for name, maker, artifact in (
         ("of these files", record.id, ARTIFACT),
         ("of other files", record.id, artifact_id("else")),
@@ -161,7 +163,7 @@ async def test_every_route_admits_whom_its_row_names_and_nobody_else(
     monkeypatch.setattr(gate, "STRANGER_BURST", 10_000)
     rng = random.Random(7)
     async with process(tmp_path, is_tracker=is_tracker) as server:
-        kinds = [*without_tokens(server.gate), *tokens(server.gate, monkeypatch)]
+        kinds = [*without_tokens(server.gate, is_issuer=is_tracker), *tokens(server.gate, monkeypatch)]
         requests = [(row, kind) for row in server.rows() for kind in kinds]
         rng.shuffle(requests)
         for row, kind in requests:
@@ -181,7 +183,7 @@ async def test_a_hand_made_certificate_limits_any_token_and_does_not_publish(
     monkeypatch.setattr(gate, "STRANGER_BURST", 10_000)
     issuer = Issuer(tmp_path / "ca")
     reads = (scope,) if scope else ()
-    tls = issuer.credentials("asker", is_user=True, reads=reads).keyring.client
+    tls = load(issuer.files("asker", is_user=True, reads=reads), utc()).keyring.client
     user = Credential("user", (READ, GUEST), tls=tls, scope=scope, downloads=True)
     like_an_issuer = issuer.credentials("machine", TRACKER_HOST).keyring.client
     machine = replace(user, roles=MACHINE, tls=like_an_issuer, scope="")
@@ -290,6 +292,7 @@ def test_the_table_names_a_rule_for_every_route() -> None:
     assert len({(row.method, row.path) for row in ROUTES}) == len(ROUTES)
     assert {row.op for row in ROUTES if row.admits is Pass.OPEN} == {
         *("healthz", "readyz", "join-challenge", "page", "asset", "session", "authority"),
+        "issuers",
     }
     for row in ROUTES:
         if row.method == "GET":
