@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -35,7 +34,6 @@ from strew.mirrors.engine.reports import ContentReports
 from strew.mirrors.host import Host, ImagePulls
 from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import ADMITTED_S, ANONYMOUS, Images, Rights
-from strew.mirrors.oci.lookups import Lookups
 from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.http.caching import fresh_for_s
@@ -43,7 +41,7 @@ from strew.mirrors.sources.http.upstream import unreadable
 from strew.mirrors.sources.http.web import Location, headers_in
 from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.mirrors.sources.registry.logins import REFRESH_USER, Login
-from strew.mirrors.sources.registry.registries import ANY_MANIFEST, CONTENT_DIGEST
+from strew.mirrors.sources.registry.registries import CONTENT_DIGEST
 from tests.agent.gossiping_fleet import member, until
 from tests.mirrors.coordination.leases import (
     COMPLETE,
@@ -91,13 +89,13 @@ async def test_a_new_table_takes_the_latest_answer(order: tuple[int, int]) -> No
     for node in order:
         record = structs.replace(COMPLETE, version=str(node), checked_unix_s=float(node))
         await table.ask(node, "have", held=(CompleteContent(KEY, record, finals[node]),))
-    report = await table.ask(3, "follow")
+    report = await table.ask(3, "follow", verifies=True)
     assert report.state is not None and report.state.final == FINAL
     assert [peer.port for peer in report.peers if peer.complete] == [2]
 
 
-async def test_in_profile_strict_no_holder_replaces_a_readers_answer() -> None:
-    table = Table(is_strict=True)
+async def test_no_holder_replaces_a_readers_answer() -> None:
+    table = Table()
     state = ContentState(structs.replace(COMPLETE, checked_unix_s=1.0), final=FINAL)
     await table.read(1, state)
     later = structs.replace(COMPLETE, version="b", checked_unix_s=2.0)
@@ -146,28 +144,14 @@ class Node:
 
     def __init__(self, host: Host, leases: Leases, upstream: str) -> None:
         self.contents = Contents(host, ContentReports(host, leases))
-        self.lookups = Lookups(self.contents)
         settings = structs.replace(host.settings, mirror_upstream=(upstream,), oci_tag_ttl_s=0.0)
         self.images = Images(settings, self.contents, lambda _: None)
 
     async def idle(self) -> None:
         await until(lambda: not self.contents._running)
 
-    async def tag(self, answer: Descriptor | None, fresh_s: float = 0.0) -> Descriptor:
-        """Look a tag up, for which the registry has this answer; None if it is out of reach."""
-
-        async def request() -> Descriptor:
-            if answer is None:
-                raise UnavailableError("no route")
-            return answer
-
-        found = await self.lookups.get("tag", request, fresh_s)
-        await self.idle()
-        return found
-
     async def aclose(self) -> None:
         await self.contents.close()
-        await self.lookups.close()
         await self.images.close()
 
 
@@ -217,53 +201,6 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
         yield made
 
 
-async def test_a_node_without_a_way_to_the_registry_pins_no_tag(site: Site) -> None:
-    sound, blind = site.nodes
-    assert await sound.tag(OLD) == await blind.tag(None) == OLD
-    assert await sound.tag(NEW) == NEW
-    assert await blind.tag(None) == await sound.tag(None) == NEW
-
-
-async def test_an_answer_is_later_than_the_one_it_replaces_whatever_the_clocks(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ahead, other = site.nodes
-    with monkeypatch.context() as patch:
-        patch.setattr("strew.mirrors.engine.reading.clocks", SimpleNamespace(unix_s=lambda: 4e9))
-        await ahead.tag(OLD)
-    await other.tag(NEW)
-    assert await ahead.tag(None) == NEW
-
-
-async def test_an_answer_that_comes_late_moves_the_tag(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node, other = site.nodes
-    await node.tag(OLD)
-    answers = asyncio.Event()
-
-    async def slowly() -> Descriptor:
-        await answers.wait()
-        return NEW
-
-    with monkeypatch.context() as patch:
-        patch.setattr("strew.mirrors.engine.reading.CHECKED_WITHIN_S", 0.01)
-        assert await node.lookups.get("tag", slowly, 0.0) == OLD
-    await node.idle()
-    answers.set()
-    await until(lambda: not node.lookups._tasks)
-    await node.idle()
-    assert await other.tag(None) == NEW
-
-
-async def test_a_members_answer_for_a_digest_must_have_that_digest(site: Site) -> None:
-    wanted, liar = site.index.digest, site.nodes[1]
-    url = liar.images.registries.session(site.repository, None).url(f"manifests/{wanted}")
-    lie = Descriptor(site.index.native.digest)
-    await liar.lookups.get(f"public {url} {ANY_MANIFEST}", lambda: asyncio.sleep(0, lie), 60.0)
-    assert await site.pull(wanted) == wanted
-
-
 async def test_whatever_answers_in_place_of_the_registry_is_an_outage(site: Site) -> None:
     lists = site.nodes[0].images.lists
     session = site.nodes[0].images.registries.session(site.repository, None)
@@ -303,7 +240,7 @@ async def test_a_web_page_in_place_of_a_token_is_an_outage(site: Site, status: i
 async def test_one_answer_serves_all_clients_that_accept_its_type(site: Site) -> None:
     await site.pull()
     site.instead = lambda _: web.Response(status=503)
-    find = partial(site.nodes[1].images.find, Image(site.repository, "1"), "manifests", [ANONYMOUS])
+    find = partial(site.nodes[0].images.find, Image(site.repository, "1"), "manifests", [ANONYMOUS])
     assert (await find(site.index.media_type)).descriptor.digest == site.index.digest
     with pytest.raises(UnavailableError):
         await find(next(other for other in MANIFEST_TYPES if other != site.index.media_type))
@@ -384,9 +321,8 @@ async def test_a_grant_after_a_refusal_holds_in_an_outage(site: Site, was_grante
     rights = Rights.of_node(site.repository, new)
     await site.pull("1", rights)
     site.instead = lambda _: web.Response(status=503)
-    for node in site.nodes:
-        found = await node.images.find(wanted, "manifests", [rights], fresh_s=0.0)
-        assert found.descriptor.digest == site.index.digest
+    found = await images.find(wanted, "manifests", [rights], fresh_s=0.0)
+    assert found.descriptor.digest == site.index.digest
 
 
 @pytest.mark.slow

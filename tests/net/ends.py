@@ -224,7 +224,7 @@ async def two_linked(
     issuer: Issuer | None = None, **settings: float | None
 ) -> tuple[Station, Station]:
     """LOW has dialled HIGH; the settings are LOW's. With an `issuer`, chunks are encrypted."""
-    one, other = (issuer and issuer.named(name) for name in (LOW, HIGH))
+    one, other = (issuer.named(name) if issuer else None for name in (LOW, HIGH))
     low = await Station(LOW, credentials=one, **settings).listen()  # type: ignore[arg-type]
     high = await Station(HIGH, credentials=other).listen()
     await low.dial(high)

@@ -104,6 +104,7 @@ async def listening(
     app.on_response_prepare.append(tell_protocol)
     runner = web.AppRunner(app, shutdown_timeout=1.0, auto_decompress=False)
     await runner.setup()
+    assert runner.server is not None
     port = Station(PeerId(TRACKER), keyring=keyring or tracker_keyring()).port
     await port.listen(host, 0, runner.server, clients=ClientConnections(CLIENTS_TRACKER_MAX))
     try:

@@ -214,13 +214,6 @@ class Host:
         self.silent_hosts = SilentHosts()
         self.image_pulls = process.metrics.image_pulls
 
-    def is_strict(self) -> bool:
-        """Whether only the source says what a tag or a revision stands for."""
-        return True
-
-    def on_fleet_state(self, changed: Callable[[], None]) -> None:
-        """Have a function called after `is_strict` has changed, which it never does."""
-
     # --- artifacts -------------------------------------------------------------------------------
 
     async def hold(self, artifact: ArtifactId) -> ContentHold:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from strew.api.formats.mirror_values import SourceRecord
 from strew.errors import InputChangedError, PeerError
@@ -21,12 +21,10 @@ from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import Images
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.oci.registry import RegistryHandlers
-from strew.mirrors.serving.relaying import NOT_CACHED, log_not_cached
 from strew.mirrors.serving.resumes import Resumes
-from strew.mirrors.serving.sending import Sender, read_all, refusal_of
+from strew.mirrors.serving.sending import Sender, refusal_of
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.http.web import Location
-from strew.mirrors.sources.hub.repositories import PAGE_BYTES_MAX, HubPage
 from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.url import UrlMirror
 from strew.settings.settings import Settings
@@ -39,16 +37,13 @@ class MirrorParts:
         self, host: Host, settings: Settings, reports: ContentReports, policy: LoginPolicy
     ) -> None:
         self.host = host
-        self.sources = Sources(
-            settings, host.count_source_bytes, self._page, partial(find_file, host), policy
-        )
-        host.on_fleet_state(self.sources.repositories.forget_shared)
+        self.sources = Sources(settings, host.count_source_bytes, partial(find_file, host), policy)
         self._hub = Hub(self.sources.repositories, self.send)
         self.contents = Contents(host, reports)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
         self.urls = UrlMirror(self.sources.urls, self.contents, self._sender)
-        self.images = Images(settings, self.contents, host.count_source_bytes, host.is_strict)
+        self.images = Images(settings, self.contents, host.count_source_bytes)
         asks_login = settings.oci_private == "challenge"
         evidence = Evidence(self.images.registries, host.image_pulls, asks_login=asks_login)
         self.registry = RegistryHandlers(
@@ -82,15 +77,3 @@ class MirrorParts:
                 return await self._sender.send(request, content, location, record)
             except (PeerError, InputChangedError) as error:
                 raise refusal_of(error) from None
-
-    async def _page(self, location: Location) -> HubPage:
-        """An answer of the hub's API, read once for the fleet. In profile strict no other node has
-        a say in which digests a model has."""
-        if not self.host.is_strict():
-            try:
-                with self.contents.open(AtLocation(location)) as content:
-                    body = await read_all(content, PAGE_BYTES_MAX)
-                    return HubPage(body, (await content.described()).headers.get(hdrs.LINK, ""))
-            except NOT_CACHED as error:
-                log_not_cached(location, error)
-        return await self.sources.repositories.own_page(location)

@@ -56,14 +56,10 @@ class Mirrors:
             asyncio.get_running_loop().time,
             self._member,
             admit_tracker_question=role.admit_tracker_question,
-            is_strict=self._is_strict,
             is_in_tracker_site=self._is_in_tracker_site,
         )
         self._allowed = [ipaddress.ip_network(text) for text in settings.mirror_allow]
         self._running: _Running | None = None
-
-    def _is_strict(self) -> bool:
-        return self._running is None or self._running.host.is_strict()
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""

@@ -37,9 +37,9 @@ def ports(report: ReadingReport) -> list[int]:
 class Table:
     """Nodes are numbers, and their ports."""
 
-    def __init__(self, *, is_strict: bool = False) -> None:
+    def __init__(self) -> None:
         self.now = 0.0
-        self.leases = Leases(lambda: self.now, is_strict=lambda: is_strict)
+        self.leases = Leases(lambda: self.now)
 
     async def ask(self, node: int, act: Any, key: str = KEY, **fields: Any) -> ReadingReport:
         peer = Peer(id_of(node), "10.0.0.1", node)

@@ -124,12 +124,11 @@ async def test_a_refusal_holds_for_a_moment_and_wrong_bytes_only_for_their_artif
     assert (await table.ask(2, "follow", provisional=PROVISIONAL)).is_wrong
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
-async def test_holders_define_a_content_only_where_that_is_safe(is_strict: bool) -> None:
-    table = Table(is_strict=is_strict)
+async def test_holders_define_a_content_only_where_that_is_safe() -> None:
+    table = Table()
     await table.ask(1, "have", held=HELD)
     assert (await table.ask(2, "follow", verifies=True)).state == WHOLE
-    assert (await table.ask(3, "follow")).state == (None if is_strict else WHOLE)
+    assert (await table.ask(3, "follow")).state is None
 
 
 async def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -164,19 +163,6 @@ async def test_the_lower_time_of_reader_and_asker_says_what_is_up_to_date() -> N
         assert not (await table.ask(2, "open", fresh_s=asker_s)).reads
         table.now = 5.1
         assert (await table.ask(2, "open", fresh_s=asker_s)).reads
-
-
-async def test_nodes_that_wait_share_an_answer_however_short_it_lasts() -> None:
-    table, answer = Table(), ContentState(COMPLETE, answer="token")
-    assert (await table.ask(1, "open", fresh_s=0.0)).reads
-    waiting = [asyncio.create_task(table.ask(node, "open", fresh_s=0.0)) for node in (2, 3)]
-    await asyncio.sleep(0)
-    table.now = 1.0
-    await table.ask(1, "read", state=answer, fresh_s=0.0)
-    table.now = 2.0
-    for report in await asyncio.gather(*waiting):
-        assert (report.reads, report.state, report.peers) == (False, answer, ())
-    assert (await table.ask(4, "open")).reads
 
 
 # --- a slow reader in another site ----------------------------------------------------------------

@@ -52,26 +52,6 @@ async def test_one_file_needs_no_whole_list(repositories: Repositories, hub: Sou
     assert [verb for verb, *_ in hub.requests] == ["GET", "GET", "HEAD", "GET"]
 
 
-async def test_no_member_reads_the_lists_of_what_is_to_be_published(
-    hub: Source, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def through_the_fleet(location):
-        raise DeniedError("another member was asked")
-
-    monkeypatch.delenv("HF_TOKEN")
-    monkeypatch.setenv("HF_TOKEN_PATH", "/nonexistent")
-    settings = load({"hf-upstream": hub.url("")}, environ={}, role="node").settings
-    sources = Sources(settings, lambda _: None, through_the_fleet)
-    try:
-        remote = await sources.remote(f"hf://{REPOSITORY}", publishes=True)
-        await remote.aclose()
-        assert WEIGHTS in {entry.path for entry in remote.entries}
-        with pytest.raises(DeniedError, match="another member"):
-            await sources.remote(f"hf://{REPOSITORY}", publishes=False)
-    finally:
-        await sources.close()
-
-
 @pytest.mark.parametrize("token", ["hf_machine", ""])
 async def test_a_push_always_asks_what_a_branch_stands_for(
     hub: Source, monkeypatch: pytest.MonkeyPatch, token: str

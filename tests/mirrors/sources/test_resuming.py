@@ -250,7 +250,8 @@ async def test_a_file_that_was_replaced_with_the_same_etag_is_read_anew(
                 raise UnavailableError(report.reason)
             return node.store.read_range(ArtifactId(report.artifact), 0, SIZE_BYTES)
         location = await node.running.sources.urls.location(URL(source.url("/w.bin")), 0.0, {})
-        with node.running.contents.open(AtLocation(location), is_alone=True) as opened:
+        node.running.contents._failed_keys[location.key] = None  # so it asks no coordinator
+        with node.running.contents.open(AtLocation(location)) as opened:
             return node.store.read_range(await opened.stored(), 0, SIZE_BYTES)
 
     fix_validators(source)
@@ -375,7 +376,8 @@ async def test_a_mirror_begins_again_if_ranges_are_refused(node: Node, source: S
     with node.running.contents.open(AtLocation(location)) as cut, pytest.raises(UnavailableError):
         await cut.stored()
     source.refusing = lambda *_: 403 if "Range" in source.requests[-1][2] else 0
-    with node.running.contents.open(AtLocation(location), is_alone=True) as again:
+    node.running.contents._failed_keys[location.key] = None  # the coordinator keeps the refusal
+    with node.running.contents.open(AtLocation(location)) as again:
         assert await read_all(again, SIZE_BYTES) == DATA
         await again.stored()
         await node.until_clean()

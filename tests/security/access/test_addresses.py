@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from strew.security.access.links import LINK_S, maker_in
+from strew.security.access.links import LINK, make_link, maker_in
 from strew.security.access.tokens import id_of
+from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.own import files_in
 from strew.security.vault import ADMIN_FILE
 from tests.support.machines import ANSWER_WITHIN_S, Api, Fleet, Machine
 from tests.support.processes import until
@@ -114,5 +116,10 @@ def test_the_printed_address_of_the_dashboard_ends_with_the_admin_token(tmp_path
         again = fleet.start("serve", "--listen", fleet.at).event("listening")["dashboard"]
         token = again.partition("#token=")[2]
         assert status(f"{root}/api/v1/nodes", token)[0] == 200
-        time.sleep(LINK_S)
-        assert status(f"{root}/api/v1/nodes", token)[0] == 401
+        link = make_link(Keyring(files_in(fleet.data)), LINK, maker_in(token), time.time() + 5)
+        session = json.loads(status(f"{root}/api/v1/session", body={"link": link})[1])["token"]
+        time.sleep(5)
+        assert status(f"{root}/api/v1/session", body={"link": link})[0] == 403
+        assert status(f"{root}/api/v1/nodes", session)[0] == 200
+        (fleet.data / ADMIN_FILE).unlink()
+        until(lambda: status(f"{root}/api/v1/nodes", session)[0] == 401, "its revocation", 10)

@@ -139,7 +139,8 @@ def test_it_gets_no_other_name_by_any_command(scoped: Scoped) -> None:
 @SCOPE
 def test_the_id_of_a_build_that_has_lost_its_name_opens_nothing(scoped: Scoped) -> None:
     fleet, lost = scoped.fleet, scoped.other.id
-    fleet.push(scoped.file("other", 7), "other:1")
+    for seed in (7, 8):  # after the first, it is still other:previous
+        fleet.push(scoped.file("other", seed), "other:1")
     assert not fleet.api.json(f"artifacts/{lost}")["references"]
     assert not scoped.publishes(lost)
     saved = SavedHistory("docs", History().activating(lost, time.time(), "1"))
@@ -156,7 +157,7 @@ def test_a_link_gives_it_only_the_manifests_and_chunks_of_its_names(
 ) -> None:
     async def got(manifest: Manifest) -> tuple[bool, bool, bool]:
         async with scoped.linked(scoped.fleet.at if process == "tracker" else scoped.node.at) as me:
-            swarm, nothing = swarm_key_of(manifest.id), Bitfield.empty(1).to_wire()
+            swarm, nothing = swarm_key_of(manifest.id), Bitfield(1).to_wire()
             me.link.send(ManifestWanted(swarm, 0))
             me.link.send(Join(swarm, manifest.id, nothing, 1))
             await asyncio.sleep(1.0)

@@ -142,14 +142,15 @@ def refusal(
         return 401
     if not (credential.downloads if row.admits is Pass.FILES else row.admits in credential.roles):
         return 403
-    for scope in filter(None, (credential.scope, certificate and certificate.scope)):
+    if credential.scope or (certificate and certificate.scope):
         if row.op in ("gossip", "reading", "import-model", "rows"):
             return 403
         if "{id}" in row.path and row.op not in ("upload", "take"):
             return 403
-        if "other" in scope and (row.scoped or "{name:" in row.path):
-            return 403
-    return None
+    if "other" in credential.scope and row.scoped:
+        return 403
+    is_other = any("other" in shown.scope for shown in (credential, certificate or credential))
+    return 403 if is_other and ("{name:" in row.path or row.op == "import") else None
 
 
 @pytest.mark.slow
@@ -163,15 +164,25 @@ async def test_every_route_admits_whom_its_row_names_and_nobody_else(
     monkeypatch.setattr(gate, "STRANGER_BURST", 10_000)
     rng = random.Random(7)
     async with process(tmp_path, is_tracker=is_tracker) as server:
-        kinds = [*without_tokens(server.gate, is_issuer=is_tracker), *tokens(server.gate, monkeypatch)]
+        kinds = [
+            *without_tokens(server.gate, is_issuer=is_tracker),
+            *tokens(server.gate, monkeypatch),
+        ]
         requests = [(row, kind) for row in server.rows() for kind in kinds]
         rng.shuffle(requests)
         for row, kind in requests:
             method = rng.choice(("GET", "HEAD")) if row.method == "GET" else row.method
             query = {"token": kind.address} if kind.address else None
             status = await server.status(row, kind.token, kind.tls, method, query)
-            refused_with = status if status in REFUSED else None
-            assert refused_with == refusal(row, kind), (method, row.op, kind.name, status)
+            expected = refusal(row, kind)
+            if row.op in ("token-new", "evict") and not is_tracker:  # it is no issuer
+                expected = expected or 403
+            assert (status if status in REFUSED else None) == expected, (
+                method,
+                row.op,
+                kind.name,
+                status,
+            )
 
 
 @pytest.mark.slow

@@ -58,7 +58,6 @@ ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]
 READER_KEYS_MAX = 64
 LOST_MAX = 64
 REPORTED_MAX = 256
-ANSWER_CHARS_MAX = 16_384
 
 FRESH_S = 60.0
 """How long, by default, the fleet uses a content without asking the source whether it has
@@ -69,19 +68,17 @@ _ReaderKey = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 class ContentState(msgspec.Struct, frozen=True, omit_defaults=True):
     """A content from outside and its artifact: the provisional one while it is read, with the keys
-    of its readers, then the final one. A small content has none until it is complete.
-    An `answer` is all of a content that is kept in memory only."""
+    of its readers, then the final one. A small content has none until it is complete."""
 
     record: SourceRecord
     provisional: ArtifactText | None = None
     keys: Annotated[tuple[_ReaderKey, ...], msgspec.Meta(max_length=READER_KEYS_MAX)] = ()
     final: ArtifactText | None = None
-    answer: Annotated[str, msgspec.Meta(max_length=ANSWER_CHARS_MAX)] = ""
 
     @property
     def is_read(self) -> bool:
         """Whether the content's reader has finished."""
-        return self.final is not None or bool(self.answer)
+        return self.final is not None
 
 
 class CompleteContent(msgspec.Struct, frozen=True):

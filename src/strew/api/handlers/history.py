@@ -232,8 +232,8 @@ class HistoryHandlers:
         saved, names = decode(envelope_of(given, 1, 0.0)), self._gate.names()
         if not isinstance(saved, SavedHistory):
             return
-        builds = (*history_of(names, saved.name).activations, *names.of_name(saved.name))
-        known = {short_id(build.artifact) for build in builds}
+        known = {short_id(entry.artifact) for entry in history_of(names, saved.name).activations}
+        known |= {short_id(record.artifact) for record in names.of_name(saved.name)}
         if any(entry.artifact not in known for entry in saved.history.activations):
             raise UnavailableError(
                 f"the history has a build that {saved.name} does not have", hint="read it again"

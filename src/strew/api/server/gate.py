@@ -373,7 +373,8 @@ class Gate:
             except HttpRefusal:
                 _expire(end)
 
-        end, timer = asyncio.timeout(None), loop.call_later(RECHECK_S, look)
+        end = asyncio.timeout(None)
+        timer: asyncio.TimerHandle = loop.call_later(RECHECK_S, look)
         ends = self._open.setdefault(grant.by, set())
         ends.add(end)
         try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -17,9 +17,7 @@ from msgspec import structs
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.mirror_values import (
-    ANSWER_CHARS_MAX,
     LOST_MAX,
-    ContentState,
     ReadingReport,
     ReadingRequest,
     SourceRecord,
@@ -64,8 +62,6 @@ SORTED_S = 1.0
 
 KNOWN_WITHIN_S = 5.0
 """Gossip knows a node that has just joined within this time."""
-
-ANSWER_KEPT_MAX_S = 3600.0
 
 _log = Logger(__name__)
 
@@ -127,24 +123,6 @@ class Coordinator:
         """The last that the fleet knows of a content, however old. It starts no download."""
         state = (await self.ask(ReadingRequest(self.me, "have", key))).report.state
         return state.record if state is not None else None
-
-    async def once(self, key: str, request: Callable[[], Awaitable[tuple[str, float]]]) -> str:
-        """A short answer that one node requests for all, and that reaches no disk. `request` gives
-        it with the time for which other nodes are to get it. Raises what that raises."""
-        question = ReadingRequest(self.me, "open", key, fresh_s=ANSWER_KEPT_MAX_S)
-        report = (await self.ask(question)).report
-        if not report.reads and report.state is not None and report.state.answer:
-            return report.state.answer
-        end = structs.replace(question, act="leave")
-        try:
-            answer, fresh_s = await request()
-            if 0 < len(answer) <= ANSWER_CHARS_MAX:
-                state = ContentState(SourceRecord("0", complete=True), answer=answer)
-                end = structs.replace(question, act="read", state=state, fresh_s=fresh_s)
-            return answer
-        finally:
-            if report.reads:
-                await self.ask(end)
 
     async def _first(self, request: ReadingRequest) -> CoordinatorAnswer:
         me = request.node.id

@@ -171,9 +171,9 @@ class _Entry:
 
 
 class Leases:
-    """The table of one process. If it `is_strict`, what a node without the lease says of a content
-    is passed on only to nodes that know its digests themselves. `member` looks a node up in
-    gossip. The other two arguments come from strew.mirrors.coordination.roles."""
+    """The table of one process. What a node without the lease says of a content is passed on only
+    to nodes that know its digests themselves. `member` looks a node up in gossip. The other two
+    arguments come from strew.mirrors.coordination.roles."""
 
     def __init__(
         self,
@@ -181,7 +181,6 @@ class Leases:
         member: Callable[[PeerId], Member | None] = lambda _: None,
         *,
         admit_tracker_question: Callable[[], None] = lambda: None,
-        is_strict: Callable[[], bool] = bool,
         is_in_tracker_site: Callable[[PeerId], bool] = lambda _: False,
     ) -> None:
         self._is_in_tracker_site = is_in_tracker_site
@@ -190,7 +189,6 @@ class Leases:
         self._heard_s: BoundedMap[str, float] = BoundedMap(NODES_MAX)
         """When each node has sent its last request, unless it has left since."""
         self.admit_tracker_question = admit_tracker_question
-        self._is_strict = is_strict
         self._entries: dict[str, _Entry] = {}
         self._replying: dict[_Entry, None] = {}
         self._node_count = 0
@@ -222,7 +220,7 @@ class Leases:
     def _trusted_state(self, key: str) -> ContentState | None:
         """The state for a node that knows no digests."""
         entry = self._entries.get(key)
-        return entry.state if entry and (entry.is_from_reader or not self._is_strict()) else None
+        return entry.state if entry and entry.is_from_reader else None
 
     # --- questions -------------------------------------------------------------------------------
 
@@ -259,7 +257,7 @@ class Leases:
         node, lost = request.node, request.lost
         if entry.failed is not None and request.provisional == entry.failed:
             return ReadingReport(refusal=entry.refusal, is_wrong=entry.is_wrong)
-        is_trusted = entry.is_from_reader or request.verifies or not self._is_strict()
+        is_trusted = entry.is_from_reader or request.verifies
         state = entry.state if is_trusted else None
         is_own = entry.reader is not None and entry.reader.id == node.id
         is_being_read = state is not None and not state.is_read and not is_own
@@ -325,7 +323,7 @@ class Leases:
         assert entry.state is not None
         if not entry.state.is_read:
             return now < entry.lease_ends_s(left)
-        return entry.checked_s >= since_s and bool(entry.state.answer or self._seeds(entry, lost))
+        return entry.checked_s >= since_s and bool(self._seeds(entry, lost))
 
     def _seeds(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
         """The nodes that have all of a content, and can be expected to send it."""
@@ -346,8 +344,6 @@ class Leases:
 
     def _peers(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
         """The reader or some seeds, then the latest participants."""
-        if entry.state is not None and entry.state.answer:
-            return []
         seeds = self._seeds(entry, lost)
         peers = self._rng.sample(seeds, min(SEEDS_NAMED, len(seeds)))
         if not peers and entry.reader is not None:
@@ -451,7 +447,7 @@ class Leases:
         if entry.state is None:
             return self._now() >= entry.lease_ends_s()
         known = entry.state.record
-        if entry.is_from_reader and (self._is_strict() or not known.checked_unix_s):
+        if entry.is_from_reader:
             return False
         return entry.state.is_read and stored.record.checked_unix_s > known.checked_unix_s
 

@@ -80,20 +80,18 @@ class Contents:
         *,
         publishes: bool = False,
         earlier: Manifest | None = None,
-        is_alone: bool = False,
     ) -> Iterator[Content]:
         """Use a content, which is brought here unless that is under way. Raises UnavailableError if
         too many are.
 
         One that the caller `publishes` is read by this node alone, and is not cached. Chunks of the
-        `earlier` version of it are left out of its provisional swarm. One that `is_alone` is
-        read anew without a lease, and reported to the fleet afterwards."""
+        `earlier` version of it are left out of its provisional swarm."""
         content = self.find(original.key, publishes=publishes)
-        if content is None or is_alone or not _may_share(content, original):
+        if content is None or not _may_share(content, original):
             if len(self._running) >= RUNNING_MAX:
                 raise UnavailableError("too many downloads at once", hint="try again later")
             content = self._latest[original.key, publishes] = Content(original)
-            bring = partial(self._bring, earlier=earlier, is_alone=is_alone)
+            bring = partial(self._bring, earlier=earlier)
             self._running[content] = self._tasks.start(self._run(content, publishes, bring))
         with content.used():
             yield content
@@ -169,11 +167,11 @@ class Contents:
         finally:
             content.fail(UnavailableError("the download was stopped", hint="try again"))
 
-    async def _bring(self, intake: Intake, *, earlier: Manifest | None, is_alone: bool) -> None:
+    async def _bring(self, intake: Intake, *, earlier: Manifest | None) -> None:
         content, original = intake.content, intake.content.original
         await intake.look_up()
         # other nodes could not tell whether a folder without digests is right
-        is_alone |= intake.publishes or not (original.is_streamed or original.digest)
+        is_alone = intake.publishes or not (original.is_streamed or original.digest)
         try:
             if intake.found is not None and original.is_fixed:
                 await intake.reuse()
@@ -196,9 +194,8 @@ class Contents:
             self._reports.add(CompleteContent(original.key, record, final))
 
     async def _through_fleet(self, intake: Intake) -> None:
-        """Get a content through the fleet. After wrong bytes from other nodes, this node reads the
-        source itself. In profile strict it does so after any failure that it has not seen at the
-        source."""
+        """Get a content through the fleet. After any failure that it has not seen at the source,
+        this node reads the source itself."""
         fetch, content = Fetch(intake, self.coordinator), intake.content
         if _is_large(content) and any(map(_is_large, self._running.keys() - {content})):
             await asyncio.sleep(random.uniform(0.0, STAGGER_S))
@@ -208,9 +205,8 @@ class Contents:
             await fetch.run(takes_outdated=unanswered_for_s < fresh_s)
         except (OperatorError, TooLargeError, UnsharedError):
             raise
-        except StrewError as error:
-            is_strict = self._host.is_strict()
-            if fetch.is_reading or not (is_strict or isinstance(error, IntegrityError)):
+        except StrewError:
+            if fetch.is_reading:
                 raise
             if content.record is not None:
                 self._failed_keys[key] = None

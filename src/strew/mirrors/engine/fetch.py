@@ -191,8 +191,7 @@ class Fetch:
             return True
 
         is_held = any(peer.complete for peer in answer.report.peers)
-        is_offered = is_held or self._content.original.is_in_record
-        offered = state if is_offered and intake.download is None else None
+        offered = state if is_held and intake.download is None else None
         reading = Reading(intake, self._ask)
         await reading.run(offered, resume)
         self.is_unanswered |= reading.is_unanswered
@@ -205,9 +204,6 @@ class Fetch:
         if intake.download is None:
             if intake.has_version(state.record):
                 await intake.reuse(state.record)
-                return
-            if self._content.original.is_in_record:
-                await Reading(intake, None).bring(state.record)
                 return
             await self._join(state, answer)
         else:

@@ -106,7 +106,7 @@ class Intake:
             self.found = await self._stored.find(original.key)
         if self.found is not None:
             self._stack.enter_context(self.found.hold)
-        if not original.is_in_record and not (self.found is not None and original.is_fixed):
+        if self.found is None or not original.is_fixed:
             self.remnants = set(await in_thread(self.host.store.remnants.find, original.keys(None)))
 
     def has_version(self, record: SourceRecord) -> bool:

@@ -71,10 +71,6 @@ class Original(Protocol):
         """Whether the content's users read bytes as they arrive. Else they wait for the final
         artifact."""
 
-    @property
-    def is_in_record(self) -> bool:
-        """Whether `read` takes the bytes from the record, so that no node has to send them."""
-
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
         """The root and the entries of the content's manifest."""
 
@@ -109,7 +105,7 @@ class AtLocation:
     """A file that a program requests from a mirror. The program may want it to be checked at the
     source sooner than usual, after `fresh_s`."""
 
-    is_folder = is_in_record = False
+    is_folder = False
     is_streamed = True
 
     def __init__(self, location: Location, fresh_s: float = FRESH_S) -> None:
@@ -244,7 +240,7 @@ class AtRemote:
     lists of transfers, and `address` is that of its `keys`."""
 
     is_fixed = True
-    is_streamed = is_in_record = False
+    is_streamed = False
     fresh_s = FRESH_S
 
     def __init__(self, remote: Remote, key: str, address: str, part_of: str = "") -> None:

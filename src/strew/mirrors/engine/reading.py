@@ -129,7 +129,6 @@ class Reading:
 
     async def _begin(self, offered: ContentState | None) -> None:
         intake, content = self._intake, self._content
-        is_in_record = content.original.is_in_record
         if content.has_begun and content.record is not None:
             await self.bring(content.record)
             return
@@ -143,7 +142,7 @@ class Reading:
         if intake.has_version(record):
             await intake.reuse(record)
             await self._report_final()
-        elif offered and offered.record.version == record.version and not is_in_record:
+        elif offered and offered.record.version == record.version:
             await self._report(structs.replace(offered, record=record))
         else:
             await self.bring(record)

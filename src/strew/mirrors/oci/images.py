@@ -1,9 +1,9 @@
 """Container images through the fleet: what a name stands for, who may read it, and its contents.
 
 A caller gets a manifest or a blob only after the registry has said that the caller's rights may
-read it, also if the fleet has it. That answer, which for a tag has its digest, is a small content
-of its own: one node asks for all, and the last answer is used while the registry is away. Without
-such an answer only public contents are served then.
+read it, also if the fleet has it. Each node asks for that answer itself, so no other node has a say
+in what a tag stands for, or what is public. Its last answer is used while the registry is away.
+Without such an answer only public contents are served then.
 
 Contents are shared by digest, across repositories, but only among callers with the same kind of
 rights. So a manifest can admit its caller to the layers that it names: if it lies, that leads only
@@ -14,7 +14,7 @@ differ. For these this node asks the registry about each layer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
@@ -44,7 +44,6 @@ from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.engine.reading import CHECKED_WITHIN_S, DESCRIBED_WITHIN_S
 from strew.mirrors.oci.lists import Lists
-from strew.mirrors.oci.lookups import Lookups
 from strew.mirrors.oci.presence import Presence
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.http.recent import Recent
@@ -71,7 +70,7 @@ from strew.tasks import in_thread
 
 ADMITTED_S = 300.0
 """How long a permission to read a manifest or a blob holds. For the login of a node that includes
-the time for which the fleet has kept the registry's answer."""
+the time for which the registry's answer was kept."""
 
 ADMITTED_MAX = 50_000
 """Manifests and blobs for which that is remembered: 25 MB."""
@@ -186,37 +185,27 @@ class Images:
         settings: Settings,
         contents: Contents,
         on_bytes: Callable[[int], None],
-        is_strict: Callable[[], bool] = bool,
     ) -> None:
         self._settings = settings
         self._contents = contents
         self._now = asyncio.get_running_loop().time
-        # in profile strict no other node has a say in what a tag stands for, or what is public
-        self._is_strict = is_strict
-        self.registries = Registries(settings.mirror_upstream, on_bytes, self._once)
+        self.registries = Registries(settings.mirror_upstream, on_bytes)
         self._logins: Recent[Login | str] = Recent(REPOSITORIES_MAX)
         """A login, or the reason why there is none."""
         self._answers: Recent[Descriptor] = Recent(ADMITTED_MAX)
-        """The answers that this node has asked for alone."""
+        """The answers of registries."""
         self._admitted: BoundedMap[tuple[str, Repository, Kind, str], _Admission] = BoundedMap(
             ADMITTED_MAX
         )
         """The parts that may be read, by group, repository, kind and digest."""
         self._private: BoundedMap[Repository, float] = BoundedMap(REPOSITORIES_MAX)
         """Until when a program's login is tried first."""
-        self._lookups = Lookups(contents)
         self._presence = Presence()
         self.lists = Lists(self._presence)
-
-    async def _once(self, key: str, ask: Callable[[], Awaitable[tuple[str, float]]]) -> str:
-        if self._is_strict():
-            return (await ask())[0]
-        return await self._contents.coordinator.once(key, ask)
 
     async def close(self) -> None:
         """End all requests."""
         await self.lists.close()
-        await self._lookups.close()
         await self._answers.close()
         await self._presence.close()
         await self._logins.close()
@@ -370,26 +359,9 @@ class Images:
         key = (name, rights.login.digest if rights.login and rights.is_personal else None)
         if not fresh_s:
             self._answers.expire(key)
-        if rights.is_personal or self._is_strict():
-            outlasts = not rights.is_personal
-            return await self._answers.get(key, request, fresh_s, outlasts_outage=outlasts)
-        try:
-            found = await self._lookups.get(name, request, fresh_s)
-        except SourceRefused as refused:
-            # the password of the node that has asked may have expired
-            if rights.login is None or refused.status not in (401, 403):
-                raise
-        else:
-            if found.digest == reference or not is_digest(reference):
-                return found
-            _log.warning("another node answered with a wrong digest", digest=reference)
-
-        async def correct_fleet() -> Descriptor:
-            own = await request()
-            await self._lookups.put(name, own)
-            return own
-
-        return await self._answers.get(key, correct_fleet, fresh_s)
+        return await self._answers.get(
+            key, request, fresh_s, outlasts_outage=not rights.is_personal
+        )
 
     async def _request(
         self, session: RegistrySession, kind: Kind, reference: str, accept: str

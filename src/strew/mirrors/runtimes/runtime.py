@@ -27,7 +27,7 @@ RUNTIMES = {
 
 
 class Certificates(NamedTuple):
-    """The files with which a client connects in profile strict."""
+    """The files with which a client connects if certificates are hand-made."""
 
     authority: Path
     certificate: Path

@@ -15,7 +15,7 @@ from strew.mirrors.sources.http.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.http.urls import Urls
 from strew.mirrors.sources.hub.hub_token import renewed_token
 from strew.mirrors.sources.hub.models import at_hub, parse_address
-from strew.mirrors.sources.hub.repositories import HubCaller, ReadPage, Repositories
+from strew.mirrors.sources.hub.repositories import HubCaller, Repositories
 from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.remote import Remote
 from strew.mirrors.sources.reading.retries import LONG, Patience, retried
@@ -41,15 +41,13 @@ def lasting_part(address: str) -> str:
 
 class Sources:
     """All kinds of sources of one process. It must be created inside the event loop, and closed.
-    `on_bytes` is told what sources send; `read_page` reads the public answers of the hub's API, if
-    this node is not to do that itself. Files of hubs and buckets that `find_stored` finds are not
+    `on_bytes` is told what sources send. Files of hubs and buckets that `find_stored` finds are not
     read from there. `policy` says which logins they are read with."""
 
     def __init__(
         self,
         settings: Settings,
         on_bytes: Callable[[int], None],
-        read_page: ReadPage | None = None,
         find_stored: FindStored | None = None,
         policy: LoginPolicy = LoginPolicy.NAMED,
     ) -> None:
@@ -59,22 +57,15 @@ class Sources:
         self.urls = Urls(self.upstream)
         self._buckets = Buckets(self.upstream.allowed, on_bytes, find_stored)
         self.repositories = Repositories(
-            settings.hf_upstream, hosts, on_bytes, read_page, find_stored, policy=policy
+            settings.hf_upstream, hosts, on_bytes, find_stored, policy=policy
         )
         self._published = {
             each: Repositories(
-                settings.hf_upstream,
-                hosts,
-                on_bytes,
-                None,
-                find_stored,
-                always_asks=True,
-                policy=each,
+                settings.hf_upstream, hosts, on_bytes, find_stored, always_asks=True, policy=each
             )
             for each in (policy, LoginPolicy.ANONYMOUS)
         }
-        """The repositories for what is to be published: only the hub has a say in its commit and
-        digests."""
+        """The repositories for what is to be published: no earlier answer names its commit."""
 
     async def close(self) -> None:
         """End all requests."""

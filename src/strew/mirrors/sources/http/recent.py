@@ -101,11 +101,6 @@ class Recent(Generic[V]):
         if (kept := self._kept.pop(key, None)) is not None:
             self._free += kept.weight
 
-    def forget_all(self) -> None:
-        """Use none of the answers again."""
-        for key in list(self._kept):
-            self.forget(key)
-
 
 async def _result_of(task: asyncio.Task[V | Exception]) -> V:
     result = await asyncio.shield(task)

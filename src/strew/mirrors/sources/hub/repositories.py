@@ -1,10 +1,9 @@
 """What a Hugging Face hub has: commits, lists of files, files, and who may read them.
 
-What the hub tells without a token is for everybody, and is read through the injected function, so
-that one node can read it for all. For private and gated repositories this node asks the hub itself,
-with the caller's token, for each list and each file. The token of this machine is used only to read
-the content of files: of those that the caller was admitted to, and of public ones, for which the
-hub then allows more requests.
+Each node asks the hub itself, so no other node has a say in the commit of a revision, or in the
+digests of its files. For private and gated repositories it asks with the caller's token, for each
+list and each file. The token of this machine is used only to read the content of files: of those
+that the caller was admitted to, and of public ones, for which the hub then allows more requests.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ import hashlib
 import hmac
 import math
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -67,7 +66,7 @@ FRESH_S = 60.0
 """How long the commit of a branch is cached, and whether a repository is gated."""
 
 PARSED_S = 2.0
-"""For this long an answer of the injected function is not requested and parsed again."""
+"""For this long a page is not parsed again."""
 
 ADMITTED_S = 300.0
 """For this long a token counts as good for a file or a list."""
@@ -101,11 +100,6 @@ class HubPage(NamedTuple):
             return msgspec.json.decode(self.body, type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ProtocolError(f"the hub's answer is not as expected: {error}") from None
-
-
-ReadPage = Callable[[Location], Awaitable[HubPage]]
-"""Reads what everybody may read, up to PAGE_BYTES_MAX. Raises SourceRefused if the hub refuses,
-or another StrewError if it cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,10 +194,9 @@ def checked_path(path: str) -> str:
 
 
 class Repositories:
-    """The hub at `base`, and the `hosts` that it may redirect to besides HUB_HOSTS. Without
-    `read_page` this node reads all pages itself. With `always_asks` no earlier answer says what a
-    branch or a tag stands for, not even while the hub is down. `policy` says which token this
-    machine has. The caller closes it.
+    """The hub at `base`, and the `hosts` that it may redirect to besides HUB_HOSTS. With
+    `always_asks` no earlier answer says what a branch or a tag stands for, not even while the hub
+    is down. `policy` says which token this machine has. The caller closes it.
 
     Methods raise SourceRefused with the hub's answer, or another StrewError."""
 
@@ -212,7 +205,6 @@ class Repositories:
         base: str,
         hosts: Sequence[str] = (),
         on_bytes: Callable[[int], None] = lambda _: None,
-        read_page: ReadPage | None = None,
         find_stored: FindStored | None = None,
         *,
         always_asks: bool = False,
@@ -223,7 +215,6 @@ class Repositories:
         self.find_stored = find_stored
         host = URL(base).host or ""
         self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
-        self._read_page = read_page or self.own_page
         self._pages: Recent[HubPage] = Recent(
             PAGES_KEPT_BYTES_MAX, lambda page: len(page.body) + 4096
         )
@@ -237,11 +228,6 @@ class Repositories:
         for recent in (self._accesses, self._infos, self.trees, self.heads, self._pages):
             await recent.close()
         await self.upstream.close()
-
-    def forget_shared(self) -> None:
-        """Forget what came through `read_page`, in which other nodes may have had a say."""
-        for recent in (self._accesses, self._infos, self.trees):
-            recent.forget_all()
 
     async def snapshot(
         self, repository: HubRepository, revision: str, caller: HubCaller
@@ -267,11 +253,7 @@ class Repositories:
         for _ in range(PAGES_MAX):
             url = self.api_url(repository, parts, query)
             location = Location(self.upstream, url, fixed=fixed, bytes_max=PAGE_BYTES_MAX)
-            page = await (
-                self.own_page(replace(location, token=token))
-                if token
-                else self._read_page(location)
-            )
+            page = await self._page(replace(location, token=token))
             yield page
             if (following := page.next_query) is None:
                 return
@@ -283,8 +265,8 @@ class Repositories:
         below = "".join(f"/{quote(checked_path(part), safe='')}" for part in parts)
         return url_from(f"{self.base}/api/{repository.kind}/{repository.id}{below}?{query}")
 
-    async def own_page(self, location: Location) -> HubPage:
-        """A page that this node reads itself. One for everybody is kept while the hub is away."""
+    async def _page(self, location: Location) -> HubPage:
+        """A page of the hub's API. One for everybody is kept while the hub is away."""
         if self._always_asks and not location.fixed:
             return await _page_at(location)
         token = location.token

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -62,9 +62,8 @@ TOKEN_BYTES_MAX = 1 << 20
 TOKEN_LIFE_S = 60.0
 """The lifetime of a token, unless the registry names another."""
 
-TOKEN_SHARED, TOKEN_KEPT = 0.75, 0.15
-"""The shares of an anonymous token's lifetime for which other nodes get it, and for which each then
-keeps it. A token that is not shared is kept for both."""
+TOKEN_KEPT = 0.9
+"""The share of a token's lifetime for which it is used."""
 
 REMEMBERED_MAX = 10_000
 
@@ -72,9 +71,6 @@ SERVERS_MAX = 3
 """The most servers whose challenges one request meets: the registry, and those to which it
 redirects."""
 
-Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str]]
-"""Lets one node request a short answer for all. See
-strew.mirrors.coordination.coordinator.Coordinator.once."""
 
 _PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
 _BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
@@ -107,14 +103,11 @@ class _Token(msgspec.Struct, omit_defaults=True):
 
 
 class Registries:
-    """The public registries, and those in `upstreams`. With `once`, one node of the fleet requests
-    each anonymous token. To be created inside the event loop, and closed."""
+    """The public registries, and those in `upstreams`. To be created inside the event loop, and
+    closed."""
 
     def __init__(
-        self,
-        upstreams: Sequence[str],
-        on_bytes: Callable[[int], None] = lambda _: None,
-        once: Once | None = None,
+        self, upstreams: Sequence[str], on_bytes: Callable[[int], None] = lambda _: None
     ) -> None:
         self.urls = registry_urls(upstreams)
         self.sources = registry_sources(upstreams)
@@ -128,7 +121,6 @@ class Registries:
         }
         allowed = Allowed([*upstreams, *self.sources.values()], listed, is_open=True)
         self.upstream = Upstream(allowed, on_bytes)
-        self._once = once
         self._challenges: BoundedMap[tuple[object, ...], _Challenge] = BoundedMap(REMEMBERED_MAX)
         """The last challenge of each repository, by `RegistrySession.key`."""
         self._tokens: Recent[tuple[str, float]] = Recent(REMEMBERED_MAX)
@@ -189,7 +181,7 @@ class Registries:
         self, session: RegistrySession, *, rejected: bool = False
     ) -> dict[str, str]:
         """The header for the next request; none before the repository has asked for one. If the
-        last one was `rejected`, this node requests a token itself. Raises StrewError if the
+        last one was `rejected`, a new token is requested. Raises StrewError if the
         token server gives none."""
         challenge, login = self._challenges.get(session.key), session.login
         if challenge is None or not challenge.realm:
@@ -197,7 +189,7 @@ class Registries:
         key = (session.key, challenge, login and login.digest)
         if rejected:
             self._tokens.forget(key)
-        request = partial(self._token, session, challenge, is_own=rejected)
+        request = partial(self._token, session, challenge)
         try:
             token, _ = await self._tokens.get(key, request, lambda found: found[1])
         except StrewError:
@@ -222,21 +214,9 @@ class Registries:
         """Ask without credentials next time: the registry may have another token server by now."""
         self._challenges.pop(session.key, None)
 
-    async def _token(
-        self, session: RegistrySession, challenge: _Challenge, *, is_own: bool
-    ) -> tuple[str, float]:
+    async def _token(self, session: RegistrySession, challenge: _Challenge) -> tuple[str, float]:
         """A token, and for how long it may be used."""
-        if self._once is None or session.login is not None or is_own:
-            token = await self._request_token(session, challenge)
-            return token.text, token.life_s * (TOKEN_SHARED + TOKEN_KEPT)
-
-        async def request() -> tuple[str, float]:
-            token = await self._request_token(session, challenge)
-            short = _Token(token.text, expires_in=token.expires_in)
-            return msgspec.json.encode(short).decode(), token.life_s * TOKEN_SHARED
-
-        key = hashlib.sha256(ascii(("token", session.base, *challenge)).encode()).hexdigest()
-        token = _token_in((await self._once(key, request)).encode())
+        token = await self._request_token(session, challenge)
         return token.text, token.life_s * TOKEN_KEPT
 
     async def _request_token(self, session: RegistrySession, challenge: _Challenge) -> _Token:
