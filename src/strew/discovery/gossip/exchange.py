@@ -176,7 +176,8 @@ class Schedule:
             return self._answer_by_s
         if self._first:
             return self._due_s
-        if self._membership.me.sponsor or not (self._membership.living or self._seeds):
+        has_partner = self._membership.living or self._seeds or self._returned
+        if self._membership.me.sponsor or not has_partner:
             return math.inf
         return min(self._due_s, self._last_datagram_s + SILENCE_S)
 
