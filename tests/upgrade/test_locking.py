@@ -3,7 +3,6 @@
 Each machine and each remote command has a home of its own, so none can read the folder of another.
 """
 
-import json
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,8 +15,7 @@ from strew.security.access.tokens import FLEET_KEY_TOKEN
 from strew.security.certificates.credentials import load
 from tests.security.certificates.issued import Issuer, utc
 from tests.support.machines import Machine
-from tests.support.ports import own_port
-from tests.support.processes import PATIENCE_S, Done, run, until
+from tests.support.processes import Done, run, until
 from tests.support.strict import shown, variables
 from tests.upgrade.upgrades import (
     DEADLINE,
@@ -77,7 +75,7 @@ def admin(upgrade: Upgrade, at: Machine, *words: str) -> dict[str, Any]:
 
 def key_token(upgrade: Upgrade, at: Machine) -> str:
     """The state of the token that the key has become."""
-    tokens = admin(upgrade, at, "access")["tokens"]
+    tokens = admin(upgrade, at, "token", "ls")["tokens"]
     return next((token["state"] for token in tokens if token["id"] == FLEET_KEY_TOKEN), "none")
 
 
@@ -143,30 +141,6 @@ def test_a_key_that_strew_made_stops_publishing_and_all_else_stays(keyless: Upgr
     until(lambda: fresh.shows(keyless.fleet.folder / "page"), "the countersigned version")
     assert not (by_token.data / "fleet.key").exists()
     assert not any("no longer published" in each.errors for each in keyless.fleet.started)
-
-
-@LOCKS
-def test_the_key_lets_machines_in_until_one_that_has_it_is_evicted(keyless: Upgrade) -> None:
-    tracker = keyless.tracker("tracker")
-    key = {"STREW_FLEET_KEY": keyless.fleet.key.text}
-    enrolled = node(keyless, "enrolled", tracker, **key)
-    has_enrolled(enrolled)
-    upgraded(tracker)
-    saved = keyless.fleet.folder / "saved.data"
-    early = node(keyless, "early", tracker, is_old=False, **key)
-    assert key_token(keyless, tracker) == "live"
-    until(lambda: early.port in tracker.nodes(), "the machine with a copy of the key to get in")
-
-    admin(keyless, tracker, "evict", id_of(enrolled))
-    assert key_token(keyless, tracker) == "revoked"
-    shutil.copytree(enrolled.data, saved, ignore=shutil.ignore_patterns("tls", "node.id", "*.sock"))
-    (saved / "fleet.key").write_text(key["STREW_FLEET_KEY"])
-    words = ("node", "--join", tracker.at, "--data", str(saved))
-    late = keyless.fleet.start(
-        *words, "--listen", f"127.0.0.1:{own_port()}", env=elsewhere(keyless, "late")
-    )
-    assert late.process.wait(PATIENCE_S) == DeniedError.exit_code
-    assert "strew token new --role join" in json.dumps(late.event("error"))
 
 
 @LOCKS

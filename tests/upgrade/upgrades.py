@@ -30,6 +30,11 @@ class MixedFleet(Fleet):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, empty=True)
 
+    def _end(self) -> None:
+        for running in self.started:  # pytest shows this if the test has failed
+            print(running.process.pid, running.errors, sep="\n")
+        super()._end()
+
     def api_of(self, machine: Machine) -> Api:
         if not machine.wrapped or self.tls is not None:
             return super().api_of(machine)
