@@ -21,7 +21,7 @@ from tests.support.machines import DEFAULT_DATA, Fleet, Machine
 from tests.support.processes import Done, call, environment, until
 from tests.support.trees import make_file, same_bytes
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.virtual, pytest.mark.slow]
 
 OTHER_KEY = FleetKey(b"o" * 32)
 
