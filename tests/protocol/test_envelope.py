@@ -18,7 +18,6 @@ from strew.protocol.records import (
     Eviction,
     Forgetting,
     Issuing,
-    Lock,
     NameChange,
     Page,
     Revocation,
@@ -44,7 +43,7 @@ RECORDS = [
     Revocation("d" * 16, Spent(joined=3)),
     Eviction(TOKEN),
     Eviction(PEER, for_good=True),
-    Lock("e" * 64, bytes(range(71))),
+    Unknown("strew.fleet:locked-" + "e" * 64, "AAAQEAYE"),
     Forgetting(PEER, 1_800_000_000_000),
     Forgetting("1" * 32, 0),
     Forgetting("2" * 32),
@@ -80,7 +79,7 @@ def test_a_name_is_no_record_whatever_its_reference_and_file(record):
 @each_record
 def test_a_damaged_text_is_kept_and_never_makes_another_kind(record):
     rng, whole = random.Random(1), sent(record)
-    takes_away = isinstance(record, Withdrawal | Eviction | Lock)
+    takes_away = isinstance(record, Withdrawal | Eviction)
     for _ in range(300):
         envelope, names = replace(whole, name=damaged(whole.name, rng)), NameIndex()
         found = decode(envelope)
@@ -119,7 +118,6 @@ def test_the_index_keeps_records_apart_from_names(is_loaded):
     assert not names.of_name("strew.evicted") and not names.named("team/app:strew.history")
     assert names.find(SavedHistory, "team/app") == (RECORDS[3], envelopes[3])
     assert [page.record for page in names.of_kind(Page, "team/app")] == [RECORDS[4]]
-    assert [lock.record for lock in names.of_kind(Lock)] == [RECORDS[9]]
     assert set(names.access_records()) == {*envelopes[5:10], envelopes[-1]}
     names.put(replace(envelopes[3], version=99, artifact=ARTIFACT, expires_s=0.0))
     assert names.find(SavedHistory, "team/app") is None and names.present("team/app")
@@ -147,7 +145,7 @@ def test_the_envelopes_of_released_versions_are_made_again_field_by_field():
         Page,
         Revocation,
         Eviction,
-        Lock,
+        Unknown,
         Forgetting,
         Issuing,
     }

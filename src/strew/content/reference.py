@@ -38,7 +38,7 @@ EVICTED_NAME = "strew.evicted"
 """Records of this name evict a machine; see strew.security.certificates.eviction."""
 
 FLEET_NAME = "strew.fleet"
-"""Records of this name encrypt or lock a fleet; see strew.agent.trust.protection."""
+"""Records of this name say who issues certificates; see strew.agent.trust.issuers."""
 
 REVOKED_NAME = "strew.revoked"
 """Records of this name end a token; see strew.agent.trust.revocations."""

@@ -37,7 +37,6 @@ from strew.protocol.records import (
     FleetRecord,
     Forgetting,
     Issuing,
-    Lock,
     NameChange,
     Page,
     Revocation,
@@ -67,7 +66,6 @@ _REFERENCES: Final[dict[type, str]] = {
     Page: "{}:strew.history.",
     Revocation: REVOKED_NAME + ":{}",
     Eviction: EVICTED_NAME + ":{}",
-    Lock: FLEET_NAME + ":locked-{}",
     Issuing: FLEET_NAME + ":issuer-{}",
     Forgetting: _FORGOTTEN_NAME + ":{}",
 }
@@ -149,7 +147,7 @@ def is_history(reference: str) -> bool:
 
 
 def takes_access(publication: Publication) -> bool:
-    """Whether a record is about the state of the fleet, an eviction or a token, even if it is
+    """Whether a record is about the fleet's issuers, an eviction or a token, even if it is
     Unknown."""
     return publication.reference.partition(":")[0] in RECORD_NAMES and is_withdrawn(publication)
 
@@ -195,8 +193,6 @@ def _decoded(envelope: Publication) -> FleetRecord:
         return Withdrawal.of(envelope, Successor(found[1], int(found[2])) if found else None)
     if (peer := subject_in(Eviction, reference)) is not None:
         return Eviction(peer, text == _FOR_GOOD)
-    if (key := subject_in(Lock, reference)) is not None:
-        return Lock(key, _endorsement_in(text))
     peer, at = subject_in(Issuing, reference), _ADDRESS.fullmatch(text)
     if peer is not None and at and int(at[2]) < 1 << 16:
         return Issuing(peer, Address(at[1], int(at[2])))
@@ -273,13 +269,6 @@ def _changes_in(text: str) -> tuple[NameChange, ...]:
     )
 
 
-def _endorsement_in(text: str) -> bytes:
-    try:
-        return base64.b32decode(text)
-    except ValueError:
-        return b""
-
-
 # --- writing -------------------------------------------------------------------------------------
 
 
@@ -324,8 +313,6 @@ def _encoded(record: FleetRecord) -> tuple[str, str]:
             return reference_for(Revocation, token), text
         case Eviction(peer, for_good):
             return reference_for(Eviction, peer), _FOR_GOOD if for_good else ""
-        case Lock(key, endorsement):
-            return reference_for(Lock, key), base64.b32encode(endorsement).decode()
         case Issuing(peer, address):
             return reference_for(Issuing, peer), f"at {address.host} {address.port}"
         case Forgetting(peer, last):

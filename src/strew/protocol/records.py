@@ -47,7 +47,7 @@ class Withdrawal(msgspec.Struct, frozen=True):
 class Author(msgspec.Struct, frozen=True, kw_only=True):
     """Who made a change. A request came from the address `source`, with a `token` (its id) or else
     with the fleet key. A `token_name` without a token is `tracker`: it also showed the certificate
-    of a locked tracker. Without a source, only the id of the signing `key` is known."""
+    of an issuer. Without a source, only the id of the signing `key` is known."""
 
     token: str = ""
     token_name: str = ""
@@ -103,18 +103,6 @@ class Eviction(msgspec.Struct, frozen=True):
     for_good: bool = False
 
 
-class Lock(msgspec.Struct, frozen=True):
-    """The fleet is locked by the tracker with this public `key`, in hex. `endorsement` is the
-    authority's signature of the record's reference.
-
-    A node that has trusted the member key trusts `key` instead. One that trusts `key` for some
-    names also trusts it for `strew.fleet`, `strew.evicted` and `strew.revoked`. A process that is
-    not locked drops a lock without a valid endorsement."""
-
-    key: str
-    endorsement: bytes = b""
-
-
 class Issuing(msgspec.Struct, frozen=True):
     """The tracker `peer` has the fleet's authority, and renews certificates at this address.
     Until it is evicted, machines also renew there, and other trackers ask it for its secrets."""
@@ -132,7 +120,7 @@ class Forgetting(msgspec.Struct, frozen=True):
 
 
 class Unknown(msgspec.Struct, frozen=True):
-    """A record of an unknown kind, such as `strew.fleet:encrypted`, or a damaged one. It is kept
+    """A record of an unknown kind, such as `strew.fleet:locked-KEY`, or a damaged one. It is kept
     and relayed, and has no effect."""
 
     reference: str
@@ -146,7 +134,6 @@ FleetRecord = (
     | Page
     | Revocation
     | Eviction
-    | Lock
     | Issuing
     | Forgetting
     | Unknown

@@ -47,7 +47,7 @@ def test_the_key_joins_and_publishes_anywhere_and_is_never_saved(
         assert laptop.push(tag, at(target)).code == 0
         reaches(tag, one, other, by_token)
     assert listed(issuer) == {"first", "a", "b", "c"}
-    assert issuer.result("access")["key_counts"]
+    assert issuer.result("access")["state"] == "encrypted"
     assert laptop.run("token", "new", "--role=join").code != 0
     for host in (issuer, one, by_token, laptop):
         files = [path.read_bytes() for path in host.home.rglob("*") if path.is_file()]
@@ -81,7 +81,7 @@ def test_a_lock_ends_the_key_and_keeps_its_machines(virtual: World, first: str) 
     away.start()
     time.sleep(10)
     assert issuer.said("the configured fleet key does not count")
-    assert not issuer.result("access")["key_counts"]
+    assert issuer.result("access")["state"] == "locked"
     assert issuer.push(2).code == 0
     reaches(2, one, away)
     assert one.push(3, at(one)).code != 0
@@ -154,7 +154,7 @@ def test_a_lock_lists_a_machine_that_the_issuer_does_not_know(virtual: World) ->
     time.sleep(35)
     refused = tracker.run("lock")
     assert [event["name"] for event in refused.events if event["type"] == "shut-out"] == ["a"]
-    assert refused.code == 9 and tracker.result("access")["key_counts"]
+    assert refused.code == 9 and tracker.result("access")["state"] == "encrypted"
     assert tracker.result("lock", "--force")["state"] == "locked"
 
 
@@ -182,7 +182,8 @@ def test_a_replaced_key_keeps_those_with_the_new_key_or_a_token(virtual: World) 
         host.env["STREW_FLEET_KEY"] = OTHER
         host.start()
     time.sleep(OVERLAP_S + 30)
-    assert listed(tracker) == {"first", "a", "c"} and left.said("does not count")
+    assert listed(tracker) == {"first", "a", "c"}
+    assert left.said("does not count"), "\n".join(left.lines[-8:])
     assert with_key(virtual, "old").push(2).code == 6
     assert Host(virtual, "new", STREW_FLEET_KEY=OTHER).push(3).code == 0
     reaches(3, moved, by_token)

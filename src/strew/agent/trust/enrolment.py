@@ -105,7 +105,7 @@ class Enrolling:
         return self.holding.signer == member_key(key).public
 
     def _explained(self, error: NotFoundError) -> StrewError:
-        if error.message != NOT_ENROLLED or not self.is_by_key:
+        if not error.message.endswith(NOT_ENROLLED) or not self.is_by_key:
             return error
         return KeyRefusedError(
             "the fleet key of this machine does not count: the fleet has another one, or none",

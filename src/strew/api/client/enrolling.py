@@ -18,6 +18,7 @@ from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError
 from strew.net.sockets.paths import small_socket
 from strew.security.access.joining import (
     NONCE_BYTES,
+    NOT_ENROLLED,
     ChallengeRequest,
     Cursor,
     EnrolRequest,
@@ -118,4 +119,9 @@ async def copy_from(
 def telling(errors: list[StrewError]) -> StrewError:
     """Of the errors of several addresses the one to report: a refusal, or else an outage. An
     address that has no authority says least."""
-    return min(errors, key=lambda e: (not isinstance(e, DeniedError), isinstance(e, NotFoundError)))
+
+    def rank(error: StrewError) -> tuple[bool, bool, bool]:
+        is_unknown = error.message.endswith(NOT_ENROLLED)
+        return not isinstance(error, DeniedError), isinstance(error, NotFoundError), not is_unknown
+
+    return min(errors, key=rank)

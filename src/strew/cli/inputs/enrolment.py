@@ -90,8 +90,9 @@ def _use_key(enrolling: Enrolling) -> None:
         return
     authority = Authority.of_key(key)
     if holding.has_key and not enrolling.is_by_key:
-        is_kept = holding.signer is None or holding.is_of(authority.certificate)
-        if is_kept or (own is not None and own.enrolment is not None and own.enrolment.token):
+        is_replaced = holding.is_replaced(pin_of_authority(authority.certificate))
+        is_by_token = own is not None and own.enrolment is not None and bool(own.enrolment.token)
+        if holding.signer is None or is_replaced or is_by_token:
             return
     issue_by_key(authority, holding, node, settings.zone, own_hosts(settings))
     holding.save()

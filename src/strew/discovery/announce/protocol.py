@@ -156,8 +156,7 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that the node trusts for any name, so that a push can warn. Empty if every member
     may sign, or if they are too many to list."""
     wire: MachineText = ""
-    """The state of the fleet as the node knows it: `encrypted` or `locked`. Empty without TLS,
-    and if a tracker knows only the machine's name."""
+    """`locked`, for scripts that read it; empty if a tracker knows only the machine's name."""
     certified: bool = False
     """Whether the node has a certificate of its own."""
     certificate_trouble: ReasonText = ""

@@ -44,7 +44,7 @@ class Evictions:
         self._until_s: dict[str, float] = {}
         self._for_good: set[str] = set()
         self._ended_s: dict[str, float] = {}
-        """When each token has ended; for the empty id, when the fleet was locked."""
+        """When each token has ended."""
         self.newest_ms = 0
         """The unix time of the newest eviction."""
         self.issuers_time_s: Callable[[], float] = lambda: 0.0
@@ -65,9 +65,9 @@ class Evictions:
         return True
 
     def end_credential(self, token_id: str, at_s: float) -> None:
-        """Note that a token was revoked or, without an id, that the fleet was locked. That ends the
-        user certificates of the token. It also ends those of machines that were let in with it
-        later, by a tracker that was restored from a backup. For the time see Issuer.end_of."""
+        """Note that a token was revoked. That ends its user certificates. It also ends those of
+        machines that were let in with it later, by a tracker that was restored from a backup. For
+        the time see Issuer.end_of."""
         if at_s < self._ended_s.get(token_id, math.inf):
             self._ended_s[token_id] = at_s
             self._end_connections()
@@ -102,7 +102,7 @@ class Evictions:
         return len(self._ended_s)
 
     def has_ended(self, token_id: str) -> bool:
-        """Whether a token is revoked; without an id, whether the fleet is locked."""
+        """Whether a token is revoked."""
         return token_id in self._ended_s
 
     def is_after_end(self, enrolment: Enrolment) -> bool:

@@ -80,10 +80,6 @@ class HeldCertificate:
         """Whether the certificate is that of a machine which has joined, and not an issuer's."""
         return self.certified is not None and self.certified.enrolment is not None
 
-    def is_of(self, authority: x509.Certificate) -> bool:
-        """Whether the authority is this one, or has replaced it."""
-        return self.authority is not None and succeeds(self.authority, self.lineage, authority)
-
     def is_replaced(self, pin: bytes) -> bool:
         """Whether the authority has replaced the one with this pin."""
         return pin in map(pin_of_authority, self.lineage[1:])
