@@ -67,8 +67,9 @@ def rss_bytes(pid: int) -> int:
 
 def request(method: str, path: str, body: bytes = b"", *, close: bool = False) -> bytes:
     """A request as bytes."""
+    kind = "Content-Type: application/json\r\n" if method == "POST" else ""
     head = (
-        f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+        f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{kind}"
         f"Content-Length: {len(body)}\r\n{'Connection: close' if close else 'Accept: */*'}\r\n\r\n"
     )
     return head.encode() + body
