@@ -20,7 +20,9 @@ from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault, read_token
 def test_tokens_outlive_the_process_and_no_secret_is_written(tmp_path: Path) -> None:
     record, text = Vault(tmp_path).make("publish", scope="app:*")
     again = Vault(tmp_path)
-    assert again.check(text) == Grant(Role.PUBLISH, record.id, "app:*")
+    grant = again.check(text)
+    assert isinstance(grant, Grant)
+    assert (grant.kind, grant.by, grant.scope) == ("publish", record.id, "app:*")
     path = tmp_path / TOKENS_FILE
     assert path.stat().st_mode & 0o777 == 0o600
     assert text.partition(".")[2] not in path.read_text()
@@ -103,7 +105,8 @@ def test_the_owners_admin_token_is_made_once(tmp_path: Path) -> None:
     path = tmp_path / ADMIN_FILE
     token = read_token(path)
     assert token is not None and path.stat().st_mode & 0o777 == 0o600
-    assert vault.check(token) == Grant(Role.ADMIN, id_of(token))
+    grant = vault.check(token)
+    assert isinstance(grant, Grant) and Role.ADMIN in grant.roles and grant.by == id_of(token)
     Vault(tmp_path).own_admin_token()
     assert read_token(path) == token and len(Vault(tmp_path).records()) == 1
 

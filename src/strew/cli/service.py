@@ -159,7 +159,8 @@ async def stop_or_failure(
     if stopped.done():
         return stopped.result()
     if refused.done():
-        await agent.keeper.ask_now()  # an issuer tells the reason, or takes the join token
+        agent.keeper.ask_soon()  # an issuer tells the reason, or takes the join token
+        await agent.keeper.look()
         if is_restarting():
             return await stopped
         raise agent.keeper.obstacle() or refused.result()

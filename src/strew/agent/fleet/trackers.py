@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import random
 from collections.abc import Callable
 from functools import partial
@@ -102,9 +101,6 @@ _NEW_AUTHORITY = (
     "warning repeats, run 'strew doctor'"
 )
 
-ENROL_WITHIN_S = 5.0
-"""How long a new node whose fleet key is refused waits for the verdict of an issuer."""
-
 DENIAL_LOG_INTERVAL_S = 60.0
 """Minimum time between two warnings that a tracker denies access."""
 
@@ -154,7 +150,6 @@ class Trackers:
         self._settings = settings
         self._facts = facts
         self._obstacle = obstacle
-        self._first_denial_s = math.inf
         self._driver = driver
         self._connections = clients
         self._port = port
@@ -361,9 +356,6 @@ class Trackers:
         self._warn_of_denial(tracker, error)
         if self._admitted or self.refused.done() or isinstance(self._obstacle(), UnavailableError):
             return
-        self._first_denial_s = min(self._first_denial_s, now := self._driver.now())
-        if self._has_key and not self._obstacle() and now < self._first_denial_s + ENROL_WITHIN_S:
-            return  # it may yet get in with a token; see strew.agent.trust.enrolment
         try:
             await self.client(tracker).names()
         except DeniedError:

@@ -197,10 +197,9 @@ class IdentityKeeper:
             return True
         return not source.is_saved() or bool(self.obstacle() or self.other_problem())
 
-    async def ask_now(self) -> None:
-        """Look, and ask the source whatever the pause after a failure says."""
+    def ask_soon(self) -> None:
+        """Have the next look ask the source, whatever the pause after a failure says."""
         self._has_news = True
-        await self.look()
 
     async def look(self) -> None:
         """Compare once, and mend what differs."""
