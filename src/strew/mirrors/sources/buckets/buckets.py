@@ -69,7 +69,7 @@ def access_to(address: str, policy: LoginPolicy = LoginPolicy.NAMED) -> BucketAc
     UsageError or ConfigurationError."""
     scheme, bucket, _ = split(address)
     if scheme != "s3":
-        return (gcs if scheme == "gs" else azure).access_to(bucket, policy)
+        return (gcs.access_to if scheme == "gs" else azure.access_to)(bucket, policy)
     if not importlib.util.find_spec("botocore"):
         raise ConfigurationError(
             "this process cannot read s3:// addresses",
