@@ -221,7 +221,7 @@ class DatabaseAwayError(UnavailableError):
 
 
 class CutOffError(UnavailableError):
-    """A tracker hears neither the other trackers nor a machine, so it decides nothing."""
+    """A tracker hears neither another tracker nor a machine, so it may have missed a change."""
 
     code = "cut-off"
 

@@ -41,6 +41,7 @@ class At(Enum):
     FOLLOWER = "a machine that it reports as failed"
     AWAY = "a machine that it reports as away, if it has reached none"
     TRACKER = "one of several trackers"
+    NODES = "all nodes"
     UNASKED = "a machine whose layout it could not find out"
 
 
@@ -68,6 +69,7 @@ CAUSES = (
     Cause(OUTAGES, At.UNASKED, (CONFIGURATION,), STARTS_S),  # see reference/releases.md
     Cause(OUTAGES, At.AWAY, (PARTIAL,), RECONNECTS_S),
     Cause(OUTAGES, At.TRACKER, (UNAVAILABLE,), RECONNECTS_S, says="hears neither"),
+    Cause(OUTAGES, At.NODES, (UNAVAILABLE,), RECONNECTS_S, says="what was revoked"),
     Cause(DISKS, At.ORIGIN, (DISK, UNAVAILABLE), RESTART_S + STARTS_S),
     Cause(OUTAGES, At.FOLLOWER, (PARTIAL,), RECONNECTS_S, longer_s=GIVEN_UP_S),
     Cause(("full_disk",), At.FOLLOWER, (PARTIAL,), longer_s=GIVEN_UP_S),
@@ -116,6 +118,9 @@ class Causes:
             (At.TRACKER, trackers * (len(trackers) > 1)),
         ):
             if any(self._is_felt(c, command, m) for c in causes if c.at is at for m in machines):
+                return True
+        for cause in (cause for cause in causes if cause.at is At.NODES):
+            if all(self._is_felt(cause, command, host.name) for host in self._fleet.nodes):
                 return True
         if command.kind not in ("push", "activate", "rollback"):
             return False
@@ -186,7 +191,7 @@ class Causes:
         other before it has recovered count as one."""
         ends = self._fleet.shape.origins
         ends = [command.arguments["machine"]] if cause.at is At.ORIGIN else ends
-        is_of_node = cause.at in (At.FOLLOWER, At.AWAY)
+        is_of_node = cause.at in (At.FOLLOWER, At.AWAY, At.NODES)
         spans: list[tuple[float, float]] = []
         for fault in self._records.disturbances:
             is_hit, are_hit = machine in fault.machines, [end in fault.machines for end in ends]

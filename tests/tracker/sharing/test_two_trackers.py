@@ -29,8 +29,8 @@ class Pair(VirtualFleet):
         time.sleep(35)
         self.push("1")
 
-    def run(self, line, *at):
-        return self.command(line.split()[0], {"at": at or BOTH}, line.split())
+    def run(self, line, *at, **more):
+        return self.command(line.split()[0], {"at": at or BOTH}, line.split(), **more)
 
     def push(self, tag, *at, flags=""):
         (source := self.world.folder / "app").write_text(tag)
@@ -118,9 +118,10 @@ def test_a_missing_tracker_is_listed_until_it_is_forgotten(virtual):
     fleet.start_service(fleet.hosts["tracker1"])
     time.sleep(35)
     assert "tracker2" in fleet.away("tracker1") and fleet.run("activate app:1").code == 5
-    assert fleet.run("forget tracker2").code == 0
+    assert fleet.run("forget tracker2").code == 5, "no machine has confirmed the laptop's rights"
+    assert fleet.run("forget tracker2", "tracker1", machine="tracker1").code == 0
     assert sorted(fleet.away("tracker1")) == ["node1", "node2"]
-    assert fleet.run("activate app:1").code == 8
+    assert fleet.run("activate app:1", "tracker1", machine="tracker1").code == 8
 
 
 @pytest.mark.parametrize("at", BOTH)
