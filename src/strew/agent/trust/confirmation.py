@@ -34,6 +34,7 @@ from strew.protocol.addresses import is_same_machine
 from strew.protocol.messages import PeerId
 from strew.protocol_number import MismatchError
 from strew.security.access.routes import PUBLISH, route_of
+from strew.security.access.tokens import FLEET_KEY_TOKEN
 from strew.security.vault import Vault
 
 UNCONFIRMED: Final = (
@@ -157,6 +158,8 @@ class Confirmation:
             reached = request.get_extra_info("sockname") or ("",)
             is_change = op == "certify" or route_of(op).admits is PUBLISH
             return is_change and not is_same_machine(source_of(request), reached[0])
+        if record.id == FLEET_KEY_TOKEN and not record.joined:
+            return False  # perhaps no machine has a certificate yet, with which it could answer
         if record.id not in self._old_tokens and not record.is_owners:
             record = self._vault.record(record.made_by)
         return not (record and record.is_owners and record.owner == self._vault.owner)
