@@ -114,7 +114,7 @@ class Checker:
             if not self._soon(lambda h=host: self._hears_others(h, token), RECOVERS_S):
                 people.fail("alone", f"no datagram reaches {host.name} after {during}")
             target = fleet.hosts[LAPTOP].machine.folder / f"from {host.name}"
-            words = ("get", "app:*", "-o", str(target), "--replace")
+            words = ("get", people.newest_version, "-o", str(target), "--replace")
             if (got := people.with_token(token, *words, at=[host.name])).code != 0:
                 people.fail("alone", f"{host.name} refuses a read token after {during}: {got.last}")
             fleet.judged("a member goes on for a year without an issuer")

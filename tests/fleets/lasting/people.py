@@ -50,6 +50,7 @@ class People:
         """None if the build server needs a new token."""
         self.newest: Content | None = None
         """What the last push to the name app has published."""
+        self.newest_version = ""
         for host in fleet.hosts.values():
             self._take_keys(host)
             host.stops = 1  # until `found` starts it
@@ -115,7 +116,7 @@ class People:
     def push(self, token: str = "") -> Command:
         content, words = self.build("app")
         if (command := self.with_token(token or self.ci_token(), *words)).code == 0:
-            self.newest = content
+            self.newest, self.newest_version = content, words[-1]
         return command
 
     def push_with_own_key(self) -> str:
