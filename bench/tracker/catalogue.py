@@ -130,16 +130,14 @@ async def opened(folder: Path, *, is_tracker: bool) -> AsyncIterator[Process]:
     async with AsyncExitStack() as stack:
         store = DiskStore(folder)
         stack.callback(store.close)
-        trusting = stack.enter_context(open_trusting(settings, folder, publishes=is_tracker))
+        custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
+        trusting = stack.enter_context(open_trusting(settings, folder, publishes=True))
+        protection = Protection.of_member(settings, trusting, custody.holding)
         guard = await stack.enter_async_context(open_guard(settings))
         if not is_tracker:
-            node = open_node(
-                settings, store, Protection.of_member(settings, trusting), guard, seeds=()
-            )
+            node = open_node(settings, store, protection, guard, seeds=(), custody=custody)
             yield await stack.enter_async_context(node)
             return
-        custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
-        protection = Protection.of_member(settings, trusting, custody.holding)
         opening = open_tracker(folder, protection.keyring, guard, trusting)
         tracker = await stack.enter_async_context(opening)
         process = open_tracker_process(settings, store, protection, tracker, custody)
