@@ -7,7 +7,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import astuple
 
+from strew.security.certificates.files import write_private
+from strew.security.certificates.own import files_in
+from tests.support.keyrings import keyring_of
+from tests.support.machines import DEFAULT_DATA
 from tests.support.processes import environment
 
 pytestmark = pytest.mark.slow
@@ -47,7 +52,7 @@ NODE = {
 PUBLISHER = {"strew.discovery.announce.records"}
 """For commands that sign names."""
 
-NOBODY = ("--at", "127.0.0.1:1", "--fleet-key", "a" * 64)
+NOBODY = ("--at", "127.0.0.1:1")
 
 CODE = """
 import os, sys
@@ -81,7 +86,12 @@ print("\\n", authorities, os.environ.get("SSL_CERT_FILE"), *sys.modules)
 def test_a_command_imports_only_what_it_needs(
     words: tuple[str, ...], unneeded: set[str], tmp_path: Path
 ) -> None:
-    """Nor does it load the certificates of public authorities."""
+    """Nor does it load the certificates of public authorities. It shows the certificate of a
+    process on its machine; one with a key or a token has to make or read a certificate."""
+    pem, files = keyring_of("a" * 32).files, files_in(tmp_path / DEFAULT_DATA / "serve")
+    assert pem is not None
+    for path, content in zip(astuple(files), astuple(pem), strict=True):
+        write_private(path, content)
     public = ssl.get_default_verify_paths().cafile or "missing.pem"
     done = subprocess.run(
         [sys.executable, "-c", CODE, *words],
@@ -94,6 +104,7 @@ def test_a_command_imports_only_what_it_needs(
     )
     authorities, variable, *modules = done.stdout.splitlines()[-1].split()
     assert sorted((NEVER | unneeded).intersection(modules)) == []
+    assert "a token is needed" not in done.stderr and "nothing runs at" not in done.stderr
     assert "cyclopts" not in modules or words[0] == "completion"
     assert (authorities, variable) == ("0", public)
 

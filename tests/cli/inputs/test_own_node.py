@@ -8,7 +8,7 @@ import pytest
 
 from strew.client.machine.running_node import SOCKET_FILE, running_node
 from tests.support.machines import Fleet, Machine
-from tests.support.processes import Done, call, until
+from tests.support.processes import Done, call, environment, until
 from tests.support.trees import make_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual]
@@ -44,10 +44,13 @@ def test_doctor_checks_the_running_node(fleet: Fleet) -> None:
     assert [found[check] for check in checks] == ["ok"] * len(checks)
 
 
-def test_doctor_says_what_it_cannot_check_without_a_key(fleet: Fleet, tmp_path: Path) -> None:
+def test_doctor_says_what_it_cannot_check_without_a_credential(
+    fleet: Fleet, tmp_path: Path
+) -> None:
     at = fleet.machines["tracker"].at
-    done = typed(fleet, "doctor", "--join", at, "--listen", "127.0.0.1:0", "--data", str(tmp_path))
-    assert levels(done)["reached"] == "warning"
+    words = ("doctor", "--join", at, "--listen", "127.0.0.1:0", "--json")
+    done = call(*words, env=environment(tmp_path), cwd=tmp_path)
+    assert levels(done)["reached"] == levels(done)["credential"] == "warning"
     assert "not checked" in done.out
 
 

@@ -16,6 +16,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.main import COMMANDS, Command
 from strew.cli.terminal.output import Output
+from strew.client.loading import lean_aiohttp
 from strew.content.reference import REFERENCE_PATTERN
 from strew.errors import StrewError, UsageError
 from strew.settings.config import load
@@ -173,7 +174,8 @@ def _names(before: list[str]) -> Iterable[str]:
 def _published(settings: Settings) -> list[str]:
     import asyncio
 
-    from strew.client.connection import connected
+    with lean_aiohttp():
+        from strew.client.connection import connected
 
     async def ask() -> list[str]:
         async with asyncio.timeout(ASK_WITHIN_S), connected(settings) as client:
