@@ -321,6 +321,7 @@ class MemberProcess(OriginProcess, ABC):
         keep("names", self.saved_names.keep)
         await self._restore_holds()
         keep("tokens", TokenKeeper(self.settings.data_folder, self._vault, self.gate).run)
+        await in_thread(self.trusting.tell_commands, self.settings)
         keep("trust", self.trusting.watch)
         await super()._start_tasks()
         if self._duties is not None:
@@ -352,6 +353,7 @@ class MemberProcess(OriginProcess, ABC):
         ):
             part.apply(settings)
         if has_new_trust:
+            self.trusting.tell_commands(settings)
             self._name_events.trust_changed()
         if (wanted := self._storage.wanted_names(settings)) != before:
             self.prefetches.follow(patterns_of(settings, self.identity.node))

@@ -40,7 +40,7 @@ from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeniedError, IntegrityError, StrewError, UsageError
 from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
-from strew.security.trust.anchors import EVERY_NAME
+from strew.security.trust.anchors import Anchor
 from strew.settings.config import Configuration
 from strew.settings.settings import TRACKER_PORT, Settings
 from strew.tasks import in_thread
@@ -288,13 +288,14 @@ def _trust_as_this_machine(trusting: Trusting, settings: Settings) -> bool:
 
     if (trust := trusting.trust).anchors:
         return True
-    knows_keys = settings.fleet_key is not None
+    anchors, revoked = list[Anchor](), set(trust.revoked)
     for folder in folders_of_fleet(settings):
-        with suppress(ConfigurationError):  # a damaged folder, which its process reports
-            policy = TrustFile(folder).read()
-            keys = [each.key for each in policy.anchors if each.pattern == EVERY_NAME]
-            keys += filter(None, (signer_of_folder(folder), own_public_key(folder)))
-            trust.own += tuple(key for key in keys if key.id not in policy.revoked)
-            knows_keys |= bool(keys)
-    trust.change((), trust.revoked)
-    return knows_keys
+        with suppress(StrewError):  # a damaged folder, which its process reports
+            file = TrustFile(folder)
+            policy, configured = file.read(), file.configured()
+            is_chosen = bool(configured) or (bool(policy.anchors) and not policy.is_inherited)
+            keys = own_public_key(folder), None if is_chosen else signer_of_folder(folder)
+            anchors += (*configured, *policy.anchors, *map(Anchor, filter(None, keys)))
+            revoked.update(policy.revoked)
+    trust.change(anchors, revoked, is_inherited=True)
+    return bool(anchors) or settings.fleet_key is not None

@@ -15,13 +15,17 @@ import msgspec
 
 from strew.errors import ConfigurationError, DiskError, UsageError
 from strew.protocol.publication import KeyIdText
-from strew.security.trust.anchors import EVERY_NAME, Anchor, KeyId, PublicKey
+from strew.security.trust.anchors import EVERY_NAME, Anchor, KeyId, PublicKey, parse_anchor
 from strew.store.system.posix import write_whole
 from strew.store.system.private import keep_private, make_private_folder, remedy_for
 from strew.store.system.textfile import decode_text
 
 TRUST_FILE = "trust.json"
 LOCK_FILE = "trust.lock"
+
+CONFIGURED_FILE = "trust.configured"
+"""A copy for commands of the keys that the last process in a data folder had from its settings, one
+per line. The process does not read it."""
 
 ANCHORS_MAX = 1024
 """Maximum number of keys. More would only cost memory, as signatures name their key."""
@@ -134,6 +138,23 @@ class TrustFile:
         finally:
             os.close(lock)
         return policy
+
+    def note_configured(self, anchors: Iterable[Anchor]) -> None:
+        """Write CONFIGURED_FILE. If that fails it is deleted, and commands need --trust."""
+        path, text = self.path.with_name(CONFIGURED_FILE), "".join(f"{each}\n" for each in anchors)
+        with contextlib.suppress(OSError):
+            if text:
+                return write_whole(path, text.encode(), durable=False)
+        with contextlib.suppress(OSError):
+            path.unlink(missing_ok=True)
+
+    def configured(self) -> list[Anchor]:
+        """The keys in CONFIGURED_FILE; none if it cannot be read."""
+        try:
+            text = self.path.with_name(CONFIGURED_FILE).read_text()
+            return list(map(parse_anchor, text.splitlines()))
+        except (OSError, ValueError, UsageError):
+            return []
 
     def _bad(self, rule: str) -> ConfigurationError:
         return ConfigurationError(

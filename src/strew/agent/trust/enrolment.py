@@ -73,7 +73,9 @@ class Enrolling:
         welcome = await _first_answer(
             settings.join, lambda client: enrol(client, token, request, node, settings.zone)
         )
-        self._trusting.inherit(_anchors_in(welcome), is_welcome=True)
+        # a node that has let itself in with a local admin token keeps to the keys of --trust
+        is_welcome = token == settings.join_token or not self._trusting.trust.is_chosen
+        self._trusting.inherit(_anchors_in(welcome), is_welcome=is_welcome)
         certified = holding.take(welcome.chain, welcome.authority.encode(), key)
         holding.save()
         keep_peer_id(settings.data_folder, certified.digits)

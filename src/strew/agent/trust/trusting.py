@@ -212,6 +212,11 @@ class Trusting:
         self._apply(self._policy)
         return True
 
+    def tell_commands(self, settings: Settings) -> None:
+        """Let the commands of this machine trust the keys of the settings trust and sign-with."""
+        own = map(Anchor, self.trust.own if settings.sign_with is not None else ())
+        TrustFile(settings.data_folder).note_configured((*self._configured, *own))
+
     def set_member(self, member: PublicKey | None) -> None:
         """Set the signing key that follows from the fleet key; None if no fleet key counts."""
         if member != self.trust.member:
