@@ -266,6 +266,19 @@ def test_commands_trust_what_the_processes_of_their_machine_trust(site: Site) ->
     assert site.run(site.serve.home, *get, "--trust", other).code == 4
 
 
+def test_commands_trust_the_keys_in_the_settings_of_the_tracker_here(tmp_path: Path) -> None:
+    with Fleet(tmp_path, empty=True) as fleet:
+        release = fleet.ask("key", "new", "release.key")["key"]
+        fleet.ask("key", "new", "tracker.key")
+        flags = ("--trust", f"{release}=app:*", "--sign-with", str(tmp_path / "tracker.key"))
+        serve = fleet.tracker("serve", *flags, home=tmp_path / "first")
+        push, at = ("push", str(make_file(tmp_path / "app", 1000))), ("--at", serve.at)
+        assert serve.run(*push, "app:1", *at).code == 0
+        assert serve.run(*push, "app:2", *at, "--sign-with", "../release.key").code == 0
+        for tag in "12":
+            assert serve.run("get", f"app:{tag}", "-o", tag, *at).code == 0
+
+
 @pytest.mark.guard("Signed versions")
 def test_a_command_with_the_key_trusts_its_signer(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
@@ -280,3 +293,14 @@ def test_a_command_with_the_key_trusts_its_signer(tmp_path: Path) -> None:
         for more in ({}, {"STREW_TOKEN": token}):
             assert fleet.call("get", "app:1", "-o", "one", "--at", serve.at, **more).code == 0
             assert fleet.call("get", "app:2", "-o", "two", "--at", serve.at, **more).code == 4
+
+
+def test_a_damaged_certificate_is_replaced_for_the_command(site: Site) -> None:
+    token = site.token("publish")
+    assert site.gets(None, STREW_TOKEN=token)
+    (saved,) = site.fleet.home.rglob(f"{id_of(token)}.pem")
+    saved.write_text("damaged")
+    assert site.gets(None, STREW_TOKEN=token)
+    site.node.kill()
+    files_in(site.node.data).certificate.write_text("damaged")
+    assert site.gets(site.node.home)

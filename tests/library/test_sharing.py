@@ -94,8 +94,8 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
     async with strew.aio.share("m/empty", listen=LOCAL) as text:
         ticket = parse_ticket(text)
         reader, writer = await asyncio.open_connection(*ticket.addresses[0])
-        writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        assert b"TLS 1.3 with client certificates only" in await reader.read()
+        writer.write(f"GET /files/{ticket.artifact}/ HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+        assert (await reader.read()).split()[1] == b"401"
         writer.close()
         async with (
             joined(ticket, load().settings) as (fleet, manifest),

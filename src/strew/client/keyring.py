@@ -26,6 +26,7 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice, no_issuer
 from strew.api.client.negotiating import Negotiator, Unverified, named_with
+from strew.client.loading import without_collection
 from strew.client.machine.data_folders import (
     default_folders,
     folders_joined_by,
@@ -159,7 +160,7 @@ class _Choice:
         self._key, self._addresses, self._sources = _key_of(settings), addresses, sources
         self._has_moved = False
 
-    async def certificate(self, address: Address) -> TlsBytes | None:
+    async def certificate(self, address: Address) -> TlsBytes | TlsFiles:
         """The certificate of the present source."""
         source = self._sources[0]
         if isinstance(source, FleetKey):
@@ -171,13 +172,9 @@ class _Choice:
             )
         if self._key is not None or self._has_moved:
             _accepted[self._key, self._addresses] = source
-        with suppress(ConfigurationError):
-            pem = files_in(source).read()
-            Keyring.check(pem)
-            return pem
-        return await _renewed(source, address)
+        return files_in(source)
 
-    async def next(self, address: Address) -> TlsBytes | None:
+    async def next(self, address: Address) -> TlsBytes | TlsFiles:
         """Take the next source, as the fleet does not know the present one. Raises DeniedError if
         there is none."""
         if len(self._sources) == 1:
@@ -186,7 +183,7 @@ class _Choice:
         self._has_moved = True
         return await self.certificate(address)
 
-    async def recheck(self, address: Address) -> TlsBytes | None:
+    async def recheck(self, address: Address) -> TlsBytes | TlsFiles | None:
         """A newer certificate, after a process has closed a connection. Raises DeniedError if the
         machine was evicted, or the key has ended."""
         source = self._sources[0]
@@ -211,13 +208,14 @@ class _Choice:
 
 
 def _of_key(key: FleetKey) -> TlsBytes:
-    from strew.security.certificates.authority import Authority  # slow to load
+    with without_collection():
+        from strew.security.certificates.authority import Authority  # slow to load
 
     user = Certified(os.urandom(USER_DIGITS // 2).hex(), publishes=True)
     return Authority.of_key(key).in_memory(user)
 
 
-async def _renewed(folder: Path, address: Address) -> TlsBytes | None:
+async def _renewed(folder: Path, address: Address) -> TlsBytes:
     """The certificate that an issuer now gives the process in a data folder, whose files are behind
     if it is stopped or its disk is full. Saving it is left to the process. Raises DeniedError if
     the machine was evicted."""

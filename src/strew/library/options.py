@@ -27,7 +27,7 @@ class Options(TypedDict, total=False):
         at: HOST:PORT of the tracker, or several, of which the first that answers is used. The
             default is 127.0.0.1:7300, or else this machine's node.
         fleet_key: The fleet's secret: its 64 hex digits, a file with them, or a `FleetKey`.
-        token: A token to publish or to read, or a file with it. It needs no fleet key beside it.
+        token: A token to publish or to read, or a file with it. It counts in place of a fleet key.
         trust: The public keys of trusted publishers, each "ed25519:KEY" or "ed25519:KEY=PATTERN".
         sign_with: The file of a private key that signs what is published.
         name_life: How long such a signature is valid, in seconds or as a text such as "365d".

@@ -81,20 +81,20 @@ def test_cp_says_what_it_keeps_and_gc_deletes_that(tmp_path: Path, env: dict[str
     assert not copies_in(tmp_path / "home", tmp_path / "tmp")
 
 
-@pytest.mark.guard("security hole")
+@pytest.mark.guard("lost data")
 @pytest.mark.slow
-def test_gc_deletes_the_key_of_a_killed_command_but_not_of_a_running_one(
+def test_gc_deletes_the_folder_of_a_killed_command_but_not_of_a_running_one(
     tmp_path: Path, env: dict[str, str]
 ) -> None:
     sharer = Running("share", "secret", *HERE, env=env, cwd=tmp_path)
     try:
         sharer.event("shared")
-        (key,) = (tmp_path / "tmp").rglob("node.key")
-        assert run("gc", "--json", env=env, cwd=tmp_path).code == 0 and key.exists()
+        (folder,) = (tmp_path / "tmp").iterdir()
+        assert run("gc", "--json", env=env, cwd=tmp_path).code == 0 and folder.exists()
     finally:
         sharer.stop(signal.SIGKILL)
     deleted = run("gc", "--json", env=env, cwd=tmp_path).final["leftovers"]
-    assert str(key.parent) in [entry["path"] for entry in deleted]
+    assert str(folder) in [entry["path"] for entry in deleted]
     assert not list((tmp_path / "tmp").iterdir())
 
 

@@ -8,8 +8,7 @@ from msgspec import structs
 
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership, Process
-from strew.agent.trust.hand_made import HandMade
-from strew.agent.trust.protection import Protection
+from strew.agent.trust.protection import Protection, hand_made_for
 from strew.agent.trust.trusting import trust_nobody
 from strew.api.server.gate import Guard
 from strew.content.reference import Address
@@ -31,9 +30,8 @@ async def open_guest(
     """Run a process that follows and trusts no name, and saves nothing. It finds peers at the
     `trackers`, and in their hash table if that is open or it has the `shared` key. It is no member
     of gossip. The keyring must have its certificate."""
-    settings, hand_made, peer = structs.replace(settings, follow=()), None, None
-    if keyring.is_hand_made:
-        hand_made = HandMade.from_settings(settings)
+    settings, peer = structs.replace(settings, follow=()), None
+    if (hand_made := hand_made_for(settings)) is not None:
         keyring = hand_made.keyring
     else:
         assert keyring.files is not None

@@ -83,7 +83,7 @@ class FleetStatus(msgspec.Struct, frozen=True):
     """The state of the fleet's protection; None if the token may not ask."""
     nodes_in_clear: list[NodeReport] = []
     silent: list[NodeReport] = []
-    """The members of a locked fleet that gossip, but neither announce here nor answer."""
+    """The members that gossip, but neither announce here nor answer."""
     pods: list[FleetPods] = []
 
     @property

@@ -86,16 +86,9 @@ class Keyring:
         """Take an own certificate. Raises ConfigurationError, and changes nothing, if its parts do
         not fit together."""
         pem = files.read()
-        own = self._context(ssl.PROTOCOL_TLS_SERVER, pem)
-        # the gate admits tokens without a certificate
-        own.verify_mode = ssl.CERT_REQUIRED if self._needs_certificate else ssl.CERT_OPTIONAL
+        own = None if self._certify else self._server_context(pem)  # few commands listen
         self._own, self._client, self.files = own, self._client_context(pem), pem
         self._issuer_client = None
-
-    @staticmethod
-    def check(pem: TlsBytes) -> None:
-        """Raises ConfigurationError if the parts of a certificate do not fit together."""
-        Keyring()._context(ssl.PROTOCOL_TLS_CLIENT, pem)
 
     def admit_applicants(self) -> None:
         """Take clients without a certificate also with a hand-made one, so that they can enrol."""
@@ -110,7 +103,12 @@ class Keyring:
         """Get a certificate for the fleet at an address, unless there is one. Returns whether
         there is one afterwards. Raises StrewError."""
         if self.files is None and self._certify and (files := await self._certify(address)):
-            self.use(files)
+            try:
+                self.use(files)
+            except ConfigurationError:  # its files are damaged, or are being replaced
+                if self._recheck is None or not (files := await self._recheck(address)):
+                    raise
+                self.use(files)
         return self.files is not None
 
     async def fall_back(self, address: Address) -> bool:
@@ -151,6 +149,8 @@ class Keyring:
     @property
     def server(self) -> ssl.SSLContext | None:
         """The TLS context for accepted connections; None without an own certificate."""
+        if self._own is None and self.files is not None:
+            self._own = self._server_context(self.files)
         return self._own
 
     @property
@@ -187,6 +187,12 @@ class Keyring:
             context.check_hostname = True
             self._named[()] = self.client, context
         return self._named[()][1]
+
+    def _server_context(self, files: TlsBytes) -> ssl.SSLContext:
+        context = self._context(ssl.PROTOCOL_TLS_SERVER, files)
+        # the gate admits tokens without a certificate
+        context.verify_mode = ssl.CERT_REQUIRED if self._needs_certificate else ssl.CERT_OPTIONAL
+        return context
 
     def _client_context(self, files: TlsBytes | None) -> ssl.SSLContext:
         context = self._context(ssl.PROTOCOL_TLS_CLIENT, files)
