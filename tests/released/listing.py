@@ -32,7 +32,8 @@ from strew import aio, errors
 from strew.cli import main
 from strew.cli.call import root_app
 from strew.fleet import FleetKey
-from strew.security.access.routes import ROUTES, Pass
+from strew.fleet_key import Role
+from strew.security.access.routes import ROUTES
 from strew.settings.keys import IGNORED, KEYS
 from strew.settings.setting import Setting, variable_for
 from tests.support.processes import Running, call, environment, until
@@ -139,9 +140,10 @@ def _declared() -> Iterator[tuple[str, str]]:
 
     for route in ROUTES:
         path = re.sub(r"\{[^}]*\}", "{}", route.path)
-        admits = (route.admits,) if isinstance(route.admits, Pass) else route.admits
         yield f"{route.method} {path}", f"op={route.op}"
-        yield from ((f"{route.method} {path}", role.name.lower()) for role in admits)
+        if route.admits is Role.READ:  # a machine and every token have that role
+            yield f"{route.method} {path}", "admin node publish"
+        yield f"{route.method} {path}", route.admits.name.lower()
 
     for name in vars(FleetKey):
         if not name.startswith("_"):
@@ -379,6 +381,8 @@ REMOVED = {
     "strew token read": None,
     "strew token read --json": None,
     "strew evict": {"--new-key"},
+    "variables": {"STREW_NEW_KEY"},
+    "metric of node strew_expiry_seconds": None,  # only a hand-made certificate expires there
     **{f"setting {key}": None for key in IGNORED},
     **{
         f"strew.fleet.FleetKey.{name}": None

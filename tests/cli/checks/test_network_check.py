@@ -197,8 +197,8 @@ def test_on_machines_of_their_own_a_closed_port_and_a_narrow_path_are_told_apart
 
 
 def narrow(port: str, switch: str, hosts: Sequence[object]) -> None:
-    """Have a link carry short packets alone; cards hand on packets one by one, so that each is
-    measured."""
-    namespaces.run_batch("ip", [f"link set {port} mtu 1100"], switch)
+    """Have a link carry only packets of the smallest MTU that strew supports. Cards hand on packets
+    one by one, so that each is measured."""
+    namespaces.run_batch("ip", [f"link set {port} mtu 1280"], switch)
     for host in hosts:
         namespaces.run_batch("ip", [f"link set {CARD} gso_max_segs 1"], host.namespace)

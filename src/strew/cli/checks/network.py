@@ -18,7 +18,6 @@ from typing import Any, Final
 from msgspec import structs
 
 from strew import __version__, clocks
-from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
 from strew.api.handlers.dialback import probe_datagram
@@ -107,7 +106,7 @@ async def _findings(
     """The findings and the report of one process. There are none if it cannot be reached, which is
     reported elsewhere."""
     try:
-        async with connected_to(settings, address, large=True) as client:
+        async with connected_to(settings, address) as client:
             async with _listening(settings.listen) as listener:
                 started_s = clocks.unix_s()
                 request = ProbeRequest(port=listener.port, nonce=listener.nonce)
@@ -117,7 +116,7 @@ async def _findings(
                 _version(address, report),
                 _skew(address, report, started_s, ended_s),
                 *(await _hidden(settings, address, report) or _reached(address, report, listener)),
-                await _path(address, client),
+                await _path(settings, address),
             ], report
     except DeniedError as error:
         return [Finding(CREDENTIAL, "failed", error.message, error.hint or NEW_TOKEN)], None
@@ -235,11 +234,15 @@ def _reached(address: Address, report: ProbeReport, listener: _Listener) -> Iter
         yield Finding("reached udp", "warning", detail, remedy)
 
 
-async def _path(address: Address, client: NodeClient) -> Finding:
-    """Whether full-size packets pass in both directions."""
+async def _path(settings: Settings, address: Address) -> Finding:
+    """Whether full-size packets pass in both directions. It has a connection of its own, because
+    the TLS handshake has such packets too."""
     started_s = clocks.monotonic_s()
+    connecting = connected_to(settings, address, large=True)
     try:
-        async with asyncio.timeout(PATH_WITHIN_S):
+        async with asyncio.timeout(PATH_WITHIN_S), connecting as client:
+            await client.greet()
+            started_s = clocks.monotonic_s()
             report = await client.probe(ProbeRequest(padding="." * PADDING_CHARS_MAX))
         echoed_bytes = len(report.padding)
     except (TimeoutError, NoAnswerError):
