@@ -113,21 +113,21 @@ async def test_machines_that_have_left_are_not_named() -> None:
         await table.ask(node, "have", held=HELD)
     for table.now, named in ((0.0, {2, 3, 4}), (DEAD_S + 1, {3, 4}), (ABSENT_S + 1, {4})):
         await table.ask(4, "have")
-        assert set(ports(await table.ask(9, "follow"))) - {9} == named
+        assert set(ports(await table.ask(9, "follow", verifies=True))) - {9} == named
     await table.ask(2, "have")
-    assert 2 in ports(await table.ask(9, "follow")), "only its UDP is blocked"
+    assert 2 in ports(await table.ask(9, "follow", verifies=True)), "only its UDP is blocked"
 
 
 async def test_machines_that_have_told_the_tracker_are_named_only_after_their_return() -> None:
     table = Table()
     for node in (1, 2):
         await table.ask(node, "have", held=HELD)
-    await table.ask(3, "follow")
+    await table.ask(3, "follow", verifies=True)
     for node in (2, 3):
         table.leases.on_departed(id_of(node))
-    assert set(ports(await table.ask(9, "follow"))) == {1, 9}
+    assert set(ports(await table.ask(9, "follow", verifies=True))) == {1, 9}
     await table.ask(2, "have")
-    assert set(ports(await table.ask(9, "follow"))) == {1, 2, 9}
+    assert set(ports(await table.ask(9, "follow", verifies=True))) == {1, 2, 9}
 
 
 async def test_a_new_table_does_not_say_how_often_the_source_was_read() -> None:

@@ -100,9 +100,8 @@ def test_a_fleet_that_asks_at_once_reads_every_file_once(tmp_path: Path) -> None
     assert hub.sent_bytes < 1.02 * sum(map(len, FILES.values()))
     stored = [1 for verb, path, _ in hub.requests if verb == "GET" and "/storage/" in path]
     assert len(stored) == len(FILES)
-    assert len([path for _, path, _ in hub.requests if path.startswith("/api/")]) <= 3, (
-        "and two pages"
-    )
+    asked = [path for _, path, _ in hub.requests if path.startswith("/api/")]
+    assert len(asked) <= 3 * len(nodes), "each asks for the revision, and for two pages"
 
 
 def assert_listed_among_transfers(nodes: list[Machine]) -> None:

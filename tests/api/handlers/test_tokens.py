@@ -294,7 +294,7 @@ async def test_a_false_issuer_is_found_out(tmp_path: Path) -> None:
         seen.append(await request.read())
         greeting = ChallengeRequest(id_of(token), bytes(32))
         false = secrets.token_bytes(32)
-        sealed = encrypt_welcome(false, prove(false, greeting, bytes(56)), Welcome("", ""))
+        sealed = encrypt_welcome(false, prove(false, greeting, bytes(56), b""), Welcome("", ""))
         body = msgspec.json.encode(EnrolAnswer(sealed, bytes(64)))
         return web.Response(body=body, content_type="application/json")
 

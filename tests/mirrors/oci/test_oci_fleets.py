@@ -1,4 +1,4 @@
-"""The mirror of images in profile strict."""
+"""The mirror of images with hand-made certificates."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def use_with_certificate(containerd: Containerd, app: App, node: Machine, files:
         hosts.write(f'ca = "{files.ca}"\nclient = [["{files.certificate}", "{files.key}"]]\n')
 
 
-def test_in_profile_strict_a_runtime_needs_a_certificate(tmp_path: Path) -> None:
-    """Without one it goes to the registry. Each node asks itself what the tag stands for."""
+def test_a_runtime_pulls_with_a_certificate_or_in_clear(tmp_path: Path) -> None:
+    """Each node asks itself what the tag stands for."""
     (tmp_path / "fleet").mkdir()
     with (
         Registry(tmp_path / "registry") as registry,
@@ -47,4 +47,4 @@ def test_in_profile_strict_a_runtime_needs_a_certificate(tmp_path: Path) -> None
             front.reset()
             runtime.use(app.registry, f"127.0.0.1:{nodes[0].port}")
             assert runtime.pull(app.name) == app.digests
-            assert front.sent == app.manifest.sizes
+            assert not front.sent

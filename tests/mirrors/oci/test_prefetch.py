@@ -401,7 +401,7 @@ def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
     until(lambda: empty.states("app:1") == done, "both machines", 60)
 
 
-def test_in_profile_strict_a_token_is_limited_to_its_repository(tmp_path: Path) -> None:
+def test_with_hand_made_certificates_a_token_is_limited_to_its_repository(tmp_path: Path) -> None:
     (tmp_path / "fleet").mkdir()
     with Registry(tmp_path / "registry") as registry, Front(registry, auth="Bearer") as front:
         app = registry.push("ours:1", image(layer(140)))

@@ -592,7 +592,7 @@ def test_docker_names_the_registries_that_it_cannot_mirror(tmp_path: Path) -> No
     assert warning == "docker uses mirrors only for docker.io, not for a.corp:5000"
 
 
-def test_docker_is_refused_in_profile_strict(tmp_path: Path) -> None:
+def test_docker_is_refused_with_hand_made_certificates(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="no client certificate"):
         install(Docker, tmp_path, STRICT)
 
