@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import subprocess
 import sys
@@ -13,7 +12,6 @@ from contextlib import contextmanager
 import pytest
 
 from strew.content.reference import Address, parse_address
-from strew.node.bans import SHORT_S
 from strew.swarm.misbehaviour import BAD_CHUNKS_MAX
 from tests.faults.hosts import Machines, bench_of
 from tests.faults.liars import KINDS, Liars
@@ -100,7 +98,6 @@ def race_with_liars(races: Races, kind: str) -> float:
         f"bad chunks by victim {[int(count) for count in bad]}, bans {[len(b) for b in banned]}"
     )
     assert not races.banned_among_themselves()
-    # Liars in the plan can stop all chunks for a moment, and a node then shortens its bans.
-    assert max(bad) <= BAD_CHUNKS_MAX * LIARS * math.ceil(took_s / SHORT_S)
+    assert max(bad) <= BAD_CHUNKS_MAX * LIARS
     races.no_tracebacks()
     return took_s

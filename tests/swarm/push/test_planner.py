@@ -14,8 +14,9 @@ from strew.protocol.streams import (
     Report,
     Route,
 )
+from strew.swarm.push.children import UNANSWERED_S
 from strew.swarm.push.planner import ROUTES_RATIO, UNREACHED_MAX, WITHHELD_S
-from strew.swarm.state.timing import BURST_GAPS, TICK_S, UNTIMED_S
+from strew.swarm.state.timing import BURST_GAPS, TICK_S
 from tests.swarm.board import (
     ALL,
     KEY,
@@ -72,8 +73,8 @@ def test_an_origin_serves_requests_only_while_its_streams_stand_still() -> None:
 
 def test_an_origin_waits_longer_for_streams_that_have_not_begun() -> None:
     board = planning("ab")
-    assert "x: Offer" not in board.joins("x") + board.wait(UNTIMED_S - 1.0)
-    assert "x: Offer" in board.wait(1.0 + PLANNED_S)
+    assert "x: Offer" not in board.joins("x") + board.wait(UNANSWERED_S - 1.0)
+    assert {"a: Unroute", "x: Route", "x: Offer"} <= set(board.wait(1.0 + PLANNED_S))
 
 
 @pytest.mark.parametrize("finding", [Finding.GONE, Finding.SLOW, Finding.WRONG])

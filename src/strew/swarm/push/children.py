@@ -34,6 +34,10 @@ times. So a handshake may take longer on a slow link."""
 OPENING_RATIO = 0.1
 """Until this share has passed, a child may still be getting its manifest and opening its files."""
 
+UNANSWERED_S = 4.0
+"""A child that has its route must subscribe within this time. Lower: a busy machine loses its
+place. Higher: frozen roots of the trees stop the whole push for longer."""
+
 REPORTED_S = 5.0
 """A child that lags is reported for this long. The origin keeps one that delays nobody."""
 
@@ -60,6 +64,8 @@ class _Child:
     since_bytes: int
     has_subscribed: bool = False
     is_gone: bool = False
+    told_s: float = math.inf
+    """When it first got a route. It had joined by then, so it has its manifest and its files."""
 
 
 def branches(route: Route, me: str) -> list[tuple[PlanMember, Route]] | None:
@@ -157,6 +163,7 @@ class Children:
             state.actions.append(Meet(state.key, (child.member,)))
         elif neighbour.takes_streams:
             state.send(neighbour, child.route)
+            child.told_s = min(child.told_s, now)
         else:
             self.on_gone(neighbour.id, now)
 
@@ -180,7 +187,7 @@ class Children:
     def on_joined(self, neighbour: Neighbour, now: float) -> None:
         """A neighbour of any site came."""
         for child in self._places_of(neighbour.id):
-            child.is_gone = False
+            child.is_gone, child.told_s = False, math.inf
             self._tell(child, now)
         self._on_back(neighbour, now)
 
@@ -256,7 +263,8 @@ class Children:
         size_bytes = state.average_bytes * len(state.lengths)
         held_bytes = 0.0 if state.origin else state.average_bytes * state.have.count
         if max(self._flowed_bytes, held_bytes) <= OPENING_RATIO * size_bytes:
-            return absent_s > ABSENT_MAX_S + state.hop.silence_s
+            due_s = min(child.since_s + ABSENT_MAX_S, child.told_s + UNANSWERED_S)
+            return now > due_s + state.hop.silence_s
         if not passed_bytes or now > state.hop.pushed_s + state.hop.silence_s:
             return absent_s > ABSENT_MAX_S / 4 + state.hop.silence_s
         return passed_bytes > ABSENT_RATIO * size_bytes or absent_s > ABSENT_MAX_S
