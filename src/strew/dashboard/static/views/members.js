@@ -66,6 +66,8 @@ function Summary({ machines }) {
   const versions = new Map();
   for (const { version } of running) if (version) versions.set(version, (versions.get(version) ?? 0) + 1);
   const [most, ...others] = [...versions].sort((a, b) => b[1] - a[1]);
+  const unnamed = running.filter((machine) => machine.is_refused && !machine.version); // it has not announced yet
+  if (unnamed.length) others.push(["another", unnamed.length]);
   return html`<section class="panel figures row" aria-label="numbers"><dl>
     <${Figure} name="Alive" value=${format.count(living.length)} note="including this one" />
     <${Figure} name="Away" value=${format.count(away.length)} tone=${away.length ? "bad" : ""} note="but follow names" />
