@@ -97,7 +97,7 @@ def test_all_say_that_no_issuer_answers(hosts: tuple[Host, Host, Host]) -> None:
     assert node.is_alive
 
 
-@pytest.mark.guard("A read token at a node only downloads.")
+@pytest.mark.guard("A read token works at nodes")
 def test_a_read_token_works_at_every_node_until_it_is_revoked(
     hosts: tuple[Host, Host, Host],
 ) -> None:

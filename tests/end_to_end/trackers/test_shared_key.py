@@ -131,7 +131,7 @@ def test_a_member_cannot_give_others_a_key_or_a_token_of_its_own(
     assert reader.run("ls", STREW_TOKEN=token).code == DeniedError.exit_code
 
 
-@pytest.mark.guard("A read token at a node only downloads.")
+@pytest.mark.guard("A read token works at nodes")
 def test_an_old_list_does_not_revive_a_revoked_token(virtual: World) -> None:
     issuer = Host(virtual, "issuer").start("serve")
     node, token = member(issuer, "node"), issuer.token("read")
