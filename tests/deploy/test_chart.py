@@ -171,7 +171,7 @@ def test_settings_and_variables_are_those_of_strew() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.guard("A machine cannot publish.")
+@pytest.mark.guard("A machine cannot publish")
 def test_the_chart_makes_no_fleet_key_and_gives_the_users_only_to_the_trackers() -> None:
     plain = rendered()
     assert plain == rendered() and not re.search("fleet.key", str(plain), re.IGNORECASE)

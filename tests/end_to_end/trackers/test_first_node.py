@@ -70,7 +70,7 @@ def test_a_release_is_activated_and_rolled_back_at_any_node(virtual: World) -> N
     assert (node.into / "secret-app/current").resolve().name.startswith("1")
 
 
-@pytest.mark.guard("A machine cannot publish.")
+@pytest.mark.guard("A machine cannot publish")
 def test_a_node_of_such_a_fleet_neither_publishes_nor_makes_tokens(
     hosts: tuple[Host, Host, Host],
 ) -> None:
@@ -114,7 +114,7 @@ def test_a_read_token_works_at_every_node_until_it_is_revoked(
     assert reader.run("get", "secret-app:1", "-o", "again").code == DeniedError.exit_code
 
 
-@pytest.mark.guard("Revocations survive a restored backup.")
+@pytest.mark.guard("Revocations survive a restored backup")
 def test_a_restored_first_node_learns_what_it_has_revoked(hosts: tuple[Host, Host, Host]) -> None:
     first, second, _ = hosts
     token, backup = first.token("publish"), first.home / "backup"

@@ -45,7 +45,7 @@ def saved_by(host: Host) -> Saved:
     return msgspec.json.decode((host.data / READERS_FILE).read_bytes(), type=Saved)
 
 
-@pytest.mark.guard("Members need no issuer.")
+@pytest.mark.guard("Members need no issuer")
 def test_a_machine_that_missed_an_eviction_gets_in_after_a_year_without_an_issuer(
     issuer: Host,
 ) -> None:
@@ -186,7 +186,7 @@ def test_a_machine_with_a_wrong_clock_stays_a_member(issuer: Host) -> None:
     until(lambda: node.has(1), "the version")
 
 
-@pytest.mark.guard("An ephemeral machine lapses.")
+@pytest.mark.guard("An ephemeral machine lapses")
 def test_an_ephemeral_machine_lapses_only_by_the_date_of_an_issuer(issuer: Host) -> None:
     node, instance = member(issuer, "node"), member(issuer, "instance", None, "--ephemeral")
     instance.stop()
