@@ -36,8 +36,11 @@ def require_failure_for(machine: Machine, done: Done) -> None:
     assert MISMATCH.search(done.out) and f"{machine.at}) is refused" in done.out, done.out
 
 
-@pytest.mark.parametrize("is_locked", [pytest.param(False, marks=GUARD), True])
-def test_the_tracker_first(upgrade: Upgrade, is_locked: bool) -> None:
+@pytest.mark.parametrize("key", [pytest.param("made", marks=GUARD), "set", "locked"])
+def test_the_tracker_first(upgrade: Upgrade, key: str) -> None:
+    is_locked = key == "locked"
+    if key == "made":
+        del upgrade.fleet.env["STREW_FLEET_KEY"]
     tracker = upgrade.tracker("tracker")
     early, late = upgrade.node("early", tracker), upgrade.node("late", tracker)
     upgrade.begin(tracker, (early, late), is_locked=is_locked)
@@ -58,7 +61,8 @@ def test_the_tracker_first(upgrade: Upgrade, is_locked: bool) -> None:
     assert MISMATCH.search(upgrade.fleet.call_plain("status", "--at", tracker.at).out)
 
     late.restart()  # a machine may boot with its old package
-    logs_mismatch(late)
+    if key != "set":  # else TLS refuses its certificate, whose authority the key's has replaced
+        logs_mismatch(late)
     assert readiness(late) == readiness(tracker) == "ready\n"  # so Kubernetes keeps its pace
     assert len(re.findall("do not work together", tracker.running.errors)) == 1
     assert (active(early), active(late)) == ("3", "1") and belongings(late) == before
@@ -143,8 +147,7 @@ def test_without_a_tracker(upgrade: Upgrade) -> None:
     upgraded(seed)
     upgrade.fleet.all_know("seed", "early")
     require_failure_for(late, upgrade.push(early, "2"))
-    late.restart()
-    logs_mismatch(late)
+    late.restart()  # it cannot verify the others, so only they can say why
     assert (active(seed), active(late)) == ("2", "1") and belongings(late) == before
     upgraded(late)
     upgrade.require_caught_up(seed, (seed, early, late), "2")
@@ -193,7 +196,8 @@ def test_a_ticket_is_refused(upgrade: Upgrade, is_sharer_old: bool, flags: Seque
     sharer = fleet.start("share", "file", "--listen", "127.0.0.1", *flags, wrapped=shares)
     ticket = sharer.event("shared")["ticket"]
     done = run("get", ticket, "-o", "copy", env=fleet.env, cwd=fleet.folder, wrapped=gets)
-    assert done.code and MISMATCH.search(" ".join(done.err.split())), done.err
+    reason = MISMATCH if is_sharer_old else re.compile("from a newer version of strew")
+    assert done.code and reason.search(" ".join(done.err.split())), done.err
     assert not (fleet.folder / "copy").exists()
 
 

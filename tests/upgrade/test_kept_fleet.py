@@ -18,7 +18,6 @@ from typing import Any
 
 import pytest
 
-from strew.client.tickets.ticket import parse_ticket
 from strew.fleet_key import FleetKey
 from strew.security.access.tokens import FLEET_KEY_TOKEN
 from tests.support.machines import Fleet, Machine
@@ -197,7 +196,6 @@ def test_cp_updates_the_folder_of_a_release_and_keeps_the_users_files(
     tmp_path: Path, release: str
 ) -> None:
     unpack_fleet(tmp_path, release)
-    assert parse_ticket((tmp_path / "ticket").read_text()).addresses == (("127.0.0.1", 24208),)
     for model, version in ((tmp_path / "model", 3), (tmp_path / "plain/model", 2)):
         model.mkdir(parents=True)
         (model / "table.csv").write_bytes(table(6, version))

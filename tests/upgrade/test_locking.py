@@ -160,7 +160,8 @@ def test_a_key_that_the_operator_has_set_goes_on_until_strew_lock(upgrade: Upgra
     assert key_token(upgrade, tracker) == "revoked"
     tracker.restart()
     require_refused(push(upgrade, tracker, "forged", **key))
-    assert push(upgrade, tracker, "4", STREW_TOKEN=publish).code == 0
+    done = push(upgrade, tracker, "4", STREW_TOKEN=publish)
+    assert done.code == 0, done.out
     all_run("4", by_token, by_key)
 
 
@@ -241,9 +242,9 @@ def test_trackers_on_a_database_make_one_token_of_their_key(
     key = {"STREW_FLEET_KEY": keyless.fleet.key.text}
     copied = node(keyless, "copied", two, **key)
     keyless.begin(one, (copied,))
-    own = keyless.run(one, "key", "new", "own.key", is_old=True)
+    keyless.fleet.ask("key", "new", "own.key")
     words = ("push", "site", "web:1", "--sign-with", "own.key")
-    assert keyless.run(one, *words, is_old=True).code == 0, own.out
+    assert keyless.run(one, *words, is_old=True).code == 0
     lose_certificate(copied)
     assert one.running.stop() == 0
     one.forget()

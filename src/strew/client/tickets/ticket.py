@@ -28,6 +28,7 @@ from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import TICKET_PREFIX, TICKET_START, Address, is_ticket
 from strew.errors import UsageError, quoted
 from strew.fleet_key import FleetKey
+from strew.protocol_number import UNNUMBERED, MismatchError
 from strew.store.system.textfile import decode_text
 
 PREFIX: Final = TICKET_PREFIX
@@ -38,7 +39,9 @@ INPUT_BYTES_MAX: Final = 4096
 HOSTS_MAX: Final = 8
 """Addresses of the sharing machine in one ticket. Each makes it longer, and is tried by all."""
 
-_VERSION: Final = 1
+_VERSION: Final = 2
+"""The holder of a ticket of another version cannot verify its sharer, and so cannot be told that
+their protocols differ."""
 _HEAD: Final = struct.Struct("!B?32s32sH")
 _CHECKSUM_BYTES: Final = 4
 _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9_-]")
@@ -116,6 +119,8 @@ def _parse(text: str) -> Ticket:
     raw = whole[:-_CHECKSUM_BYTES]
     if not (raw and whole.endswith(_checksum(raw))):
         raise damaged
+    if raw[0] == 1:
+        raise MismatchError(UNNUMBERED, "the machine that shares it")
     if raw[0] != _VERSION:
         raise UsageError("the ticket is from a newer version of strew", hint="update strew here")
     try:
