@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -37,9 +37,9 @@ from strew.protocol.messages import DatagramReceived, PeerId, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import Deployment, Release, active_versions, number_of, version_in
 from strew.protocol_number import HEADER, OWN
-from strew.security.access.signing import REPLAY_NONCE
-from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.authority import Authority
 from strew.tasks import together
+from tests.support.keyrings import keyring_of
 from tests.support.ports import own_port
 
 T = TypeVar("T")
@@ -51,12 +51,11 @@ NEWS = re.compile(rb'"app:(?!strew)')
 GOSSIP_EVERY_S = 0.2
 
 
-class Line(Asker):
-    """A connection to a tracker, which nodes use in turn."""
+class Line(NamedTuple):
+    """The port of a tracker, and the turn of one of the nodes that ask it at the same time."""
 
-    def __init__(self, port: int) -> None:
-        super().__init__("127.0.0.1", port)
-        self.port, self.free = port, asyncio.Lock()
+    port: int
+    free: asyncio.Lock
 
 
 class PlayedNode:
@@ -68,31 +67,39 @@ class PlayedNode:
             f"127.1.{number // 250}.{number % 250 + 1}",
         )
         self.me = gossip.Member(peer, host, fleet.port, "", FOLLOWS, int(time.time() * 1000))
-        self._machine = MachineFacts(name=f"node{number}", wire="encrypted")
+        self._keyring = keyring_of(peer, of=fleet.authority)
+        self._machine = MachineFacts(name=f"node{number}")
         self.deployment = Deployment(layout="releases")
         self._names: dict[str, Publication] = {}
         self._holdings: dict[str, Holding] = {}
         self._seen, self._stream = 0, ""
         self._udp = DatagramPort(
-            fleet.key, kinds(dht_open=False), self._on_datagram, time.monotonic
+            fleet.shared, kinds(dht_open=False), self._on_datagram, time.monotonic
         )
 
     async def start(self, stack: AsyncExitStack) -> None:
-        fleet, me = self._fleet, self.me
+        fleet, me, tls = self._fleet, self.me, self._keyring
+        self._asker = self.asker_of(self._line.port, stack)
         await self._udp.listen(me.host, me.port)
         stack.callback(self._udp.close)
         # the trackers also dial with the peer protocol, which aiohttp would log as an error
         server = web.Server(self._answer, logger=logging.Logger("played", logging.CRITICAL))
         stack.push_async_callback(server.shutdown, 0.1)
         loop = asyncio.get_running_loop()
-        stack.callback((await loop.create_server(server, me.host, me.port, ssl=fleet.tls)).close)
-        events, writer = await asyncio.open_connection("127.0.0.1", self._line.port)
+        stack.callback((await loop.create_server(server, me.host, me.port, ssl=tls.server)).close)
+        events, writer = await asyncio.open_connection("127.0.0.1", self._line.port, ssl=tls.client)
         stack.callback(writer.close)
-        writer.write(request("GET", "/api/v1/events?kinds=publication", fleet.key.node_token()))
+        writer.write(request("GET", "/api/v1/events?kinds=publication"))
         await events.readuntil(b"data: ")
         self._stream = msgspec.json.decode(await events.readline(), type=Opened).stream
         fleet.spread(me)
         fleet.spawn(self._follow(events, await self._announce()))
+
+    def asker_of(self, port: int, stack: AsyncExitStack) -> Asker:
+        """A connection to a tracker with the certificate of this node."""
+        asker = Asker("127.0.0.1", port, self._keyring.client)
+        stack.callback(asker.close)
+        return asker
 
     async def _follow(self, events: asyncio.StreamReader, interval_s: float) -> None:
         while True:
@@ -117,7 +124,7 @@ class PlayedNode:
                 machine=self._machine,
                 stream=self._stream,
             )
-            answer = await self._fleet.post(self._line, "announce", encode(announce))
+            answer = await self._fleet.post(self._line, self._asker, "announce", encode(announce))
             handout = decode_handout(answer)
             self._seen = handout.seen
             if not handout.publications:
@@ -155,7 +162,7 @@ class PlayedNode:
 
     async def _answer(self, asked: web.BaseRequest) -> web.Response:
         self._fleet.received[asked.path] += 1
-        headers = {REPLAY_NONCE: "0" * 32, HEADER: OWN.text}
+        headers = {HEADER: OWN.text}
         if asked.path == "/api/v1/node":
             own = NodeSnapshot(id=self.me.id, deployment=self.deployment, machine=self._machine)
             return web.json_response(body=msgspec.json.encode(own), headers=headers)
@@ -167,9 +174,9 @@ class PlayedNodes:
     """The nodes of the `trackers`, which are ports on loopback. `sent` counts their requests by
     operation, and `received` the requests to them by path."""
 
-    def __init__(self, key: FleetKey, trackers: Sequence[int]) -> None:
-        self.key, self.trackers, self.port = key, trackers, own_port()
-        self.tls = Keyring(key).server
+    def __init__(self, key: FleetKey, shared: FleetKey, trackers: Sequence[int]) -> None:
+        self.authority, self.shared = Authority.of_key(key), shared
+        self.trackers, self.port = trackers, own_port()
         self.nodes: list[PlayedNode] = []
         self.sent, self.received = Counter[str](), Counter[str]()
         self._loop, self._stack = asyncio.new_event_loop(), AsyncExitStack()
@@ -211,11 +218,11 @@ class PlayedNodes:
         """Bring a rumour to all trackers, as gossip among the nodes would."""
         self._rumours.setdefault(rumour)
 
-    async def post(self, line: Line, operation: str, body: bytes) -> bytes:
+    async def post(self, line: Line, asker: Asker, operation: str, body: bytes) -> bytes:
         async with line.free:
             self.sent[operation] += 1
             path = f"/api/v1/{operation}"
-            return await line.ask(request("POST", path, self.key.node_token(), body))
+            return await asker.ask(request("POST", path, body))
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
@@ -228,19 +235,18 @@ class PlayedNodes:
             await together(n.start(self._stack) for n in self.nodes[first : first + len(lines)])
 
     def _line_to(self, port: int) -> Line:
-        self._lines.append(line := Line(port))
-        self._stack.callback(line.close)
+        self._lines.append(line := Line(port, asyncio.Lock()))
         return line
 
     async def _gossip(self, lines: Sequence[Line]) -> None:
-        told = 0
+        told, askers = 0, [self.nodes[0].asker_of(line.port, self._stack) for line in lines]
         while True:
             await asyncio.sleep(GOSSIP_EVERY_S)
             if news := tuple(self._rumours)[told:]:
                 told += len(news)
                 body = gossip.encode(gossip.Entries(self.nodes[0].me, news))
-                for line in lines:
-                    await self.post(line, "gossip", body)
+                for line, asker in zip(lines, askers, strict=True):
+                    await self.post(line, asker, "gossip", body)
 
     async def _stop(self) -> list[Exception]:
         for task in self._tasks:

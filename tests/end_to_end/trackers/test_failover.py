@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import pytest
 
 from strew.api.client.connection import Connection
-from strew.client.machine.key_lookup import KEY_FILE
 from tests.end_to_end.trackers.pairs import WITHIN_S, start
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
@@ -232,11 +231,11 @@ def test_all_trackers_are_named_if_none_answers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_key_of_one_tracker_is_enough_for_all(tmp_path: Path) -> None:
+def test_the_certificate_of_one_tracker_is_enough_for_all(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         one, two = fleet.tracker("one"), fleet.tracker("two")
         one.kill()
-        (one.data / KEY_FILE).write_text(fleet.env.pop("STREW_FLEET_KEY"))
+        del fleet.env["STREW_FLEET_KEY"]
         at_both = ("--at", f"{one.at},{two.at}")
         file = make_file(tmp_path / "app", 1000)
         pushed = fleet.call("push", str(file), "app:1", *at_both)

@@ -14,6 +14,7 @@ import pytest
 from yarl import URL
 
 from strew_experiments.demo.measure import cpu_s
+from tests.end_to_end.access.enrolling import shared_key
 from tests.end_to_end.trackers.played_nodes import PlayedNodes
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import PATIENCE_S, until
@@ -52,8 +53,8 @@ class Cost(NamedTuple):
 @pytest.fixture(autouse=True)
 def many_descriptors() -> Iterator[None]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard < 5 * MANY:
-        pytest.skip(f"the played nodes need {5 * MANY} file descriptors")
+    if hard < 6 * MANY:
+        pytest.skip(f"the played nodes need {6 * MANY} file descriptors")
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -98,7 +99,7 @@ def costs_with(nodes: int, folder: Path) -> dict[str, Cost]:
             file = make_file(folder / "input/app", 1000, tag)
             pushed = fleet.result("push", str(file), f"app:{tag}", "--stage", f"--at={one.at}")
             two.done(pushed["artifact"], within_s=PATIENCE_S)
-        played = PlayedNodes(fleet.key, [one.port, two.port])
+        played = PlayedNodes(fleet.key, shared_key(one), [one.port, two.port])
 
         def run(tracker: Machine, *words: str) -> dict[str, Any]:
             result, cost = cost_of(fleet, played, *words, f"--at={tracker.at}")

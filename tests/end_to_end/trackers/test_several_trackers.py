@@ -9,10 +9,10 @@ import aiohttp
 import pytest
 
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
-from strew.fleet_key import FleetKey
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.holding import HeldCertificate
 from strew.tracker.postgres.database import Database
@@ -89,9 +89,10 @@ async def publish_all(
 ) -> float:
     """Give names to a stored artifact, all at once, at one tracker that is killed meanwhile; who
     gets no answer asks the other one. Returns when it was killed."""
+    tls = Negotiator(fleet.keyring())
     async with aiohttp.ClientSession() as session:
         first, second = (
-            NodeClient(session, Address(tracker.host, tracker.port), fleet.key)
+            NodeClient(session, Address(tracker.host, tracker.port), tls=tls)
             for tracker in (one, two)
         )
         answered, killed_s = 0, 0.0
@@ -136,8 +137,6 @@ def test_a_tracker_moves_to_a_database_and_others_need_no_key(
     with Fleet(tmp_path, empty=True) as fleet:
         del fleet.env["STREW_FLEET_KEY"]
         one = fleet.tracker("one")
-        fleet.key = FleetKey.parse((one.data / "fleet.key").read_text())
-        one.api = fleet.api_of(one)
         file = make_file(tmp_path / "1/app", 100_000)
         artifact = fleet.publish(file, "app:1", one)
         assert one.running.stop() == 0
@@ -151,7 +150,7 @@ def test_a_tracker_moves_to_a_database_and_others_need_no_key(
         fleet.env["STREW_STATE"] = database_url
         one.start()
         two = fleet.tracker("two")
-        for name in ("fleet.key", "publisher.key"):
+        for name in ("authority.key", "publisher.key"):
             assert (two.data / name).read_bytes() == (one.data / name).read_bytes()
         until(lambda: two.api.transfer(artifact).get("stage") == "done", "a copy", WITHIN_S)
         assert one.names("app:1") == two.names("app:1") == artifact

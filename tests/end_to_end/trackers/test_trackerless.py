@@ -19,6 +19,7 @@ from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.encryption.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
+from tests.end_to_end.access.enrolling import shared_key
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import make_file, same_bytes
@@ -289,7 +290,7 @@ def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
     someone = Member(PeerId("f" * 32), "127.0.0.1", 9, incarnation=1)
     gossip = protocol.encode(Ping(someone, 1))
     before = dropped(node)
-    with Stranger(node, fleet.key) as stranger:
+    with Stranger(node, shared_key(node)) as stranger:
         question = stranger.asks(b"true")
         stranger.send(question)
         assert stranger.hears() == b"true"  # what is right is answered, so answers would be heard
