@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import aiohttp
 
@@ -229,7 +229,7 @@ class Unverified(Negotiator):
     def __init__(self) -> None:
         super().__init__(Keyring())
 
-    async def channel(self, *_request: object, **_kind: bool) -> Channel:
+    async def channel(self, *_request: Any, **_kind: Any) -> Channel:
         return Channel(False)
 
 
