@@ -134,7 +134,7 @@ def harmed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harmed]:
             all_members = len(fleet.machines) + 1
             until(lambda: len(prometheus.query("up == 1")) == all_members, "all to be scraped")
             harm(fleet, disk, manifest.id, prometheus)
-            caller = Caller(fleet.key, parse_address(fleet.at), manifest, 1)
+            caller = Caller(fleet.keyring, parse_address(fleet.at), manifest, 1)
             caller.port = fleet.machines["n3"].port
             with Liars([caller]):
                 yield Harmed(fleet, prometheus)
