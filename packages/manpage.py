@@ -122,7 +122,7 @@ def _commands() -> tuple[list[str], list[str]]:
 def with_subcommands(words: tuple[str, ...], app: App) -> Iterator[tuple[str, ...]]:
     yield words
     for name in app:
-        if not name.startswith("-"):
+        if not name.startswith("-") and app[name].show:
             yield from with_subcommands((*words, name), app[name])
 
 

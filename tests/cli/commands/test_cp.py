@@ -233,6 +233,7 @@ read end
 @pytest.mark.slow
 def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
     hosts.program("rsh", CROWD)
+    hosts.as_ssh()
     (hosts.folder / "logins").mkdir()
     done = hosts.cp("m", "n[1-1000]:", "--json", wrapped=["prlimit", "--nofile=256"])
     assert done.code == 0 and len(done.final["copied"]) == 1000

@@ -2,6 +2,7 @@
 
 import random
 import re
+import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing
@@ -9,6 +10,7 @@ from dataclasses import dataclass, replace
 from itertools import product
 from pathlib import Path
 
+import aiohttp
 import pytest
 from msgspec import structs
 
@@ -160,3 +162,22 @@ async def test_peers_answer_nothing_about_another_artifact(machines: Machines) -
             link.send(ManifestWanted(swarm_key_of(manifest.id), 0))
         await until(heard.__len__)
         assert heard == [swarm_key_of(machines.manifest.id)]
+
+
+@pytest.mark.guard("A ticket is the right to read one artifact")
+async def test_without_the_ticket_nothing_is_read(machines: Machines) -> None:
+    """Neither with the certificate of another ticket, nor with none, nor without TLS."""
+    session, artifact = machines.holder.clients.session, machines.manifest.id
+    assert session is not None
+    stranger = keyring_of(machines.holder.identity.node).client
+    stranger.verify_mode = ssl.CERT_NONE
+    paths = (f"/files/{artifact}/w", f"/api/v1/artifacts/{artifact}/manifest", "/api/v1/node")
+    for victim, path in product(machines.victims, paths):
+        at = f"{Address(*victim.address)}{path}"
+        for scheme in ("http", "https"):
+            async with session.get(
+                f"{scheme}://{at}", headers={HEADER: OWN.text}, ssl=False
+            ) as answer:
+                assert answer.status == 401
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await session.get(f"https://{at}", ssl=stranger)
