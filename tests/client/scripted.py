@@ -159,7 +159,7 @@ class Tracker(NodeClient):
 
         folder = "push" if words[0] == "push" else "release"
         with (
-            mock.patch(f"strew.client.{folder}.{words[0]}.connected", connected),
+            mock.patch(f"strew.client.{folder}.{words[0]}.connected_to_signer", connected),
             mock.patch("asyncio.events.new_event_loop", lambda: VirtualLoop(self._clock)),
         ):
             return call(*words, env={}, cwd=Path("/"))
