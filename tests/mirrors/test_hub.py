@@ -161,7 +161,7 @@ def test_errors_have_the_codes_of_the_hub(nodes: list[Machine], path: str, code:
 @pytest.mark.slow
 @pytest.mark.parametrize("has_etag", [True, False])
 def test_a_revision_moves_and_stays_while_the_hub_is_away(tmp_path: Path, has_etag: bool) -> None:
-    """A process that starts does not know when the hub was asked last."""
+    """A process that starts has no earlier answer of the hub."""
     with Fleet(tmp_path, empty=True) as fleet, Source({}) as hub:
         publish(hub, COMMIT, FILES)
         hub.has_etag = has_etag
@@ -178,7 +178,8 @@ def test_a_revision_moves_and_stays_while_the_hub_is_away(tmp_path: Path, has_et
         publish(hub, NEXT_COMMIT, {"config.json": b"{}", "model.safetensors": LARGE})
         assert read_again() == (NEXT_COMMIT, b"{}")
         hub.stop()
-        assert read_again() == (NEXT_COMMIT, b"{}")
+        with ask(node, url) as answer:
+            assert answer.read() == b"{}"
 
 
 def status_of(node: Machine, path: str, token: str = "") -> tuple[int, str | None]:

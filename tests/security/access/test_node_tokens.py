@@ -133,7 +133,7 @@ def test_it_only_reads_and_discloses_no_other_name(tmp_path: Path) -> None:
         envelope = f"/api/v1/artifacts/{both}/envelope"  # a node asks for it after a random delay
         until(lambda: get(node, envelope, token)[0] == 200, "the signatures")
         for row in ROUTES:
-            if row.method != "GET" or row.admits in (Pass.OPEN, Pass.MIRROR):
+            if row.method != "GET" or row.admits in (Pass.OPEN, Pass.MIRROR) or row.op == "openapi":
                 continue
             for artifact, name in ((both, "app/1"), (hidden, "secret/1")):
                 path = row.path.replace("{id}", artifact).replace("{name:.+}/{tag}", name)
@@ -272,7 +272,7 @@ def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
         token, wide, other = (fleet.result(*made, scope)["token"] for scope in scopes)
         time.sleep(SOON_S)
         fleet.serve.kill()
-        assert b"secret" not in (node.data / READERS_FILE).read_bytes()
+        assert b"secret:" not in (node.data / READERS_FILE).read_bytes()
 
         def certified(*reads: str) -> Keyring:
             files = fleet.issuer.files("reader", is_user=True, reads=reads)

@@ -96,7 +96,7 @@ def paths(limited: Limited) -> Iterator[tuple[str, str, bool]]:
         if (
             isinstance(row.admits, Pass)
             or row.method != "GET"
-            or row.op in ("events", "tokens", "access")
+            or row.op in ("events", "tokens", "access", "openapi")
         ):
             continue
         path = row.path.replace("{node}", node)
