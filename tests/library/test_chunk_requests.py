@@ -19,7 +19,7 @@ class FarNode:
     def __init__(self, most: int = COUNT, lacks: int = -1) -> None:
         self.most, self.lacks, self.connections = most, lacks, 0
 
-    async def chunks(self, _manifest, indexes, _token, _unpacking):
+    async def chunks(self, _manifest, indexes, _unpacking):
         self.connections += 1
         try:
             assert self.connections <= CONNECTIONS_MAX
@@ -34,7 +34,7 @@ class FarNode:
 
 def requests_to(node: FarNode) -> list[asyncio.Task[bytes]]:
     requests = ChunkRequests(mock.Mock())
-    return [asyncio.create_task(requests.chunk(node, index, "")) for index in range(COUNT)]
+    return [asyncio.create_task(requests.chunk(node, index)) for index in range(COUNT)]
 
 
 @pytest.mark.parametrize(("most", "round_trips"), [(COUNT, 3), (1, 16)], ids=["new", "released"])

@@ -62,7 +62,7 @@ def write_build(folder: Path) -> Path:
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     """What the examples assume: `model:1`, and a canary that has `app:1.0`."""
-    with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
+    with Fleet(tmp_path_factory.mktemp("fleet"), with_key=True) as fleet:
         (model := fleet.folder / "model").mkdir()
         (model / "weights.bin").write_text("0123456789")
         (model / "config.json").write_text("{}")

@@ -104,6 +104,17 @@ def test_wrong_paths_are_named(here: Path) -> None:
             strew.open("model:1", path)
 
 
+def test_a_pickled_file_holds_no_secret_that_was_not_given(fleet: Fleet, here: Path) -> None:
+    del os.environ["STREW_FLEET_KEY"]
+    os.environ["HOME"] = str(fleet.home)
+    with strew.open("model:1", TEXT) as file:
+        pickled = pickle.dumps(file)
+    for secret in (fleet.key.text.encode(), fleet.key.secret, b"PRIVATE KEY"):
+        assert secret not in pickled
+    with pickle.loads(pickled) as twin:
+        assert twin.read() == b"one\ntwo\n"
+
+
 def test_a_small_range_takes_one_chunk(far: Path, requests: list[int]) -> None:
     with strew.open("model:1", "w.bin") as file:
         file.seek(-8, os.SEEK_END)
