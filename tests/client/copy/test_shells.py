@@ -116,6 +116,7 @@ async def test_what_is_written_arrives_in_order() -> None:
     long = """echo noise >&2; printf '"more":"%0900000d"}\\n' 0"""
     shell = shell_for(HERE, f"""echo '{{"type":"ready"}}'; {answer}; {long}; :""", is_job=False)
     async with session_with(shell, "a", shell.script(), Questions(), pytest.fail) as session:
+        session.needs_tls = False  # as with ssh: this host is only a script
         await session.event()
         session.send(b"<")
         await session.write(data)
