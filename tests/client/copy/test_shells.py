@@ -114,7 +114,7 @@ async def test_what_is_written_arrives_in_order() -> None:
     data = random.Random(1).randbytes(3 << 20)
     answer = """printf '{"type":"sum","of":"%s",' $(head -c 3145730 | sha256sum | cut -c-64)"""
     long = """echo noise >&2; printf '"more":"%0900000d"}\\n' 0"""
-    shell = shell_for(HERE, f"""echo '{{"type":"ready"}}'; {answer}; {long}; :""", is_job=False)
+    shell = shell_for(HERE, f"""echo '{{"type":"begun"}}'; {answer}; {long}; :""", is_job=False)
     async with session_with(shell, "a", shell.script(), Questions(), pytest.fail) as session:
         await session.event()
         session.send(b"<")

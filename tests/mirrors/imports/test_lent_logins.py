@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.client.copy.local_hosts import Hosts
 from tests.mirrors.hub import COMMIT, FILES, REPOSITORY, publish, serving_hub
+from tests.mirrors.web_server import Source
 from tests.support.machines import Fleet
 
 LOGIN = "Basic " + base64.b64encode(b"me:secret").decode()
@@ -47,3 +49,14 @@ def test_only_a_named_login_counts_and_not_for_a_scoped_token(tmp_path: Path, is
             assert done.code == 6 and "token without a scope" in done.final["hint"]
             assert not any("Authorization" in headers for *_, headers in source.requests)
         assert fleet.call("push", source.url("/open"), "docs:1", *scoped).code == 0
+
+
+@pytest.mark.slow
+def test_a_command_reads_with_its_users_login(tmp_path: Path) -> None:
+    hosts = Hosts(tmp_path)
+    hosts.env.pop("NETRC", None)
+    (tmp_path / "home/.netrc").write_text("machine 127.0.0.1 login me password secret")
+    with Source({"/pay": PRIVATE}) as source:
+        source.guarded = {"/": (LOGIN,)}
+        assert hosts.cp(source.url("/pay"), "a:").code == 0
+    assert (tmp_path / "hosts/a/pay").read_bytes() == PRIVATE
