@@ -164,7 +164,7 @@ class MemberProcess(OriginProcess, ABC):
         self._key_rotation.on_key.append(self._on_key)
         self.gate.tokens_changed = self._list_tokens
         tokens.on_change = lambda: self._tell_of_tokens(tokens.version)
-        tokens.on_foreign = self.keeper.ask_soon
+        tokens.on_denied = self.keeper.ask_soon
         self._duties: Duties | None = None
         if custody is not None:
             from strew.agent.trust.duties import Duties  # other nodes do without

@@ -9,7 +9,16 @@ from pathlib import Path
 import pytest
 
 from strew.security.certificates.holding import HeldCertificate
-from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, hears, push, shared_key
+from strew.security.key_files import publisher_key
+from tests.end_to_end.access.enrolling import (
+    DAY_S,
+    TRACKER,
+    Computer,
+    hears,
+    push,
+    readiness,
+    shared_key,
+)
 from tests.end_to_end.access.enrolling import computers as computers
 from tests.virtual.world import World
 
@@ -103,6 +112,10 @@ def test_a_machine_without_a_join_token_is_told_how_to_get_one(computers: list[C
     for role in ("admin", "publish", "read"):
         said = one.printed(*one.node_words(), code=6, STREW_JOIN_TOKEN=tracker.token(role))
         assert "is no join token" in said
+    lost = (tracker.data / "admin.token").read_text().strip()
+    (tracker.data / "admin.token").unlink()
+    time.sleep(5)
+    assert "was revoked" in one.printed(*one.node_words(), code=6, STREW_JOIN_TOKEN=lost)
 
 
 @pytest.mark.story
@@ -196,8 +209,9 @@ def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
     by_hand.printed("key", "issue", "own", f"--ca={folder}", f"--host={by_hand.machine.host}")
     token = tracker.token("join", "--uses=2")
     [certificate] = [*own.rglob("own.pem"), *folder.rglob("own.pem")]
+    signer = publisher_key(tracker.data).public.text
     files = (f"--tls-cert={certificate}", f"--tls-key={certificate.with_suffix('.key')}")
-    by_hand.node(f"--tls-ca={folder}/ca.pem", *files, STREW_JOIN_TOKEN=token)
+    by_hand.node(f"--tls-ca={folder}/ca.pem", *files, f"--trust={signer}")
     by_token.node(STREW_JOIN_TOKEN=token)
     push(tracker, 1, by_hand, by_token)
     assert shared_key(by_hand) == shared_key(by_token)
@@ -216,7 +230,8 @@ def test_certificates_renew_themselves_also_after_a_month(computers: list[Comput
     off.node()
     assert off.certified == before and sleeper.certified and tracker.certified
     push(tracker, 1, sleeper, off)
-    assert "was evicted" in gone.printed(*gone.node_words(), code=6)
+    gone.node()
+    assert gone.said("was evicted") and readiness(gone) == 503
 
 
 @pytest.mark.guard("UDP", "An eviction revokes a certificate")

@@ -73,7 +73,7 @@ def test_a_lock_ends_the_key_and_keeps_its_machines(virtual: World, first: str) 
     assert issuer.result("lock")["state"] == "locked"
     for target in (issuer, one):
         time.sleep(5)
-        assert stranger.push(1, at(target)).code == 6, "".join(issuer.lines + one.lines)
+        assert stranger.push(1, at(target)).code == 6
     time.sleep(OVERLAP_S + 10)
     for host in (issuer, one):
         host.stop()

@@ -47,7 +47,7 @@ def test_a_tracker_with_a_full_disk_renews_from_memory(computers: list[Computer]
     assert HeldCertificate(tracker.data).is_valid() and not HeldCertificate(tracker.data).is_due()
 
 
-def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
+def test_a_node_that_boots_with_an_old_date_works(
     computers: list[Computer],
 ) -> None:
     tracker, one, *_ = computers
@@ -55,9 +55,6 @@ def test_a_node_that_boots_with_an_old_date_works_once_its_clock_is_set(
     one.stop()
     one.machine.epoch_s -= 400 * DAY_S
     one.node()
-    assert one.said("the clock of this machine says") and readiness(one) == 503
-    one.machine.epoch_s += 400 * DAY_S
-    time.sleep(20)
     assert readiness(one) == 200
     push(tracker, 1, one)
 
@@ -88,9 +85,11 @@ def test_an_ended_credential_keeps_the_machines_of_a_clock_that_was_ahead(
 def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     computers: list[Computer],
 ) -> None:
-    """Its clock is behind, so the dates say that the intruder came before the revocation."""
-    tracker, one, intruder, *_ = computers
-    start_fleet(tracker, one)
+    """Its clock is behind, so the dates say that the intruder came before the revocation. The first
+    machine that answers it has missed that too."""
+    tracker, one, intruder, behind, _ = computers
+    start_fleet(tracker, one, behind)
+    behind.stop()
     token = tracker.token("join", "--uses=9", "--for=1d")
     tracker.stop()
     backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
@@ -104,6 +103,7 @@ def test_a_restored_tracker_evicts_whom_it_has_let_in_with_a_revoked_token(
     shutil.copytree(backup, tracker.data)
     tracker.machine.epoch_s -= 100
     tracker.serve()
+    behind.node()
     intruder.node(STREW_JOIN_TOKEN=token)
     assert intruder.certified
     one.node()

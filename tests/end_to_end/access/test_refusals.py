@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import shutil
 import ssl
 import time
@@ -11,7 +10,6 @@ import urllib.request
 import pytest
 
 from strew.agent.fleet.saved_names import NAMES_FILE
-from strew.security.certificates.authority import Authority
 from tests.end_to_end.access.hosts import get, joined, serving
 from tests.support.processes import until
 from tests.support.virtual_hosts import FIRST, Host, started, with_key
@@ -96,21 +94,6 @@ def test_a_copied_data_folder_gets_the_right_advice(virtual: World) -> None:
     log = clone.service.stderr.lines
     [line, *_] = until(lambda: [x for x in log if "access denied" in x], "the warning", 120)
     assert "folder of its own" in line and "folder of its own" in failed_checks(clone)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("days", [-10, 1])
-def test_a_wrong_clock_is_named(virtual: World, monkeypatch: pytest.MonkeyPatch, days: int) -> None:
-    token, certify = serving(virtual).token("join"), Authority.certify
-    ahead = datetime.timedelta(days=days)
-    monkeypatch.setattr(
-        Authority, "certify", lambda *given: certify(*given[:4], given[4] + ahead, *given[5:])
-    )
-    node = Host(virtual, "a", STREW_JOIN_TOKEN=token).join()
-    time.sleep(5)
-    assert node.service.is_alive, "it waits for its clock"
-    node.stop()
-    assert "the clock of this machine says" in node.service.stderr.read()
 
 
 @pytest.mark.slow

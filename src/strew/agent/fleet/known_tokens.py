@@ -81,8 +81,8 @@ class KnownTokens:
         """Called with each new key."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when `version` may have changed."""
-        self.on_foreign: Callable[[], None] = lambda: None
-        """Called when an issuer has a key of an unknown authority, which may be a successor."""
+        self.on_denied: Callable[[], None] = lambda: None
+        """Called when a process refuses this one's certificate, as after a new authority."""
         self.on_unsigned: Callable[[], None] = lambda: None
         """Called when a member has a list that does not count, because nothing is signed."""
 
@@ -220,13 +220,15 @@ class KnownTokens:
     async def ask(self, client: NodeClient, *, is_issuer: bool = False) -> None:
         """Get the key and the list of a process, and use what is newer. The list of one that
         `is_issuer` counts in any case. Raises StrewError."""
-        readers, name = await client.readers(), str(client.address)
+        try:
+            readers, name = await client.readers(), str(client.address)
+        except DeniedError:
+            self.on_denied()
+            raise
         if (shared := readers.shared) is None:
             return
         is_list = bool(readers.issuer) and self._own is None
         if not self._is_genuine(shared):
-            if is_issuer:
-                self.on_foreign()
             raise DeniedError("the shared key is not signed by the authority of this machine")
         before = self.shared, self._lists
         if not self.is_fixed and (self.is_outdated or shared.follows(self.shared)):

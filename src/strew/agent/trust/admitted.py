@@ -107,7 +107,7 @@ def machine_report(
         seen_s=seen_s,
         ends_s=holder.ends_s,
         token=holder.token,
-        token_name=token.name if token is not None else holder.token_name,
+        token_name=holder.token_name or (token.name if token is not None else ""),
         token_maker=vault.maker_of(token) if token is not None else holder.token_maker,
     )
 

@@ -137,7 +137,11 @@ class JoinHandlers:
         holder = await in_thread(
             issuer.newcomer, applicant, machine.node, machine.zone, record, maker
         )
+        if self._gate.confirm is not None:
+            await self._gate.confirm(request, "enrol", record.id)
         if record.is_owners:
+            if (self._vault.record(record.id) or record).revoked_s:
+                raise DeniedError(f"token {record.id} was revoked", hint=_ANOTHER)
             holder = msgspec.structs.replace(holder, token_name=ADMIN_FILE)
         else:
             use = await self._use(request, issuer, record, holder)
@@ -174,7 +178,7 @@ class JoinHandlers:
         verifier = record.verifier if record is not None else secrets.token_bytes(32)
         is_proved = proves(verifier, said, covered)
         if not (is_proved and record and self._challenges.take(said, clocks.monotonic_s())):
-            raise DeniedError("unknown join token", hint=_ANOTHER)
+            raise DeniedError("unknown join token", hint=f"if it is not mistyped, {_ANOTHER}")
         if not _lets_in(record):
             raise DeniedError(
                 f"{record.id} is no join token, but one to {record.role}", hint=_ANOTHER
@@ -186,8 +190,6 @@ class JoinHandlers:
     ) -> int:
         """Take a use of a join token, and return its number. Raises DeniedError, with the reason,
         if the token has ended."""
-        if self._gate.confirm is not None:
-            await self._gate.confirm(request, "enrol", record.id)
         source = source_of(request)
         use = TokenUse(record.id, record.joined, source, holder)
         if USE_TOKEN in request:
@@ -207,7 +209,7 @@ class JoinHandlers:
 def _lets_in(record: Record) -> bool:
     """Whether a machine can enrol with a token. Whoever can read `admin.token` could make a join
     token, so it needs none."""
-    return record.role == "join" or (record.is_owners and not record.revoked_s)
+    return record.role == "join" or record.is_owners
 
 
 async def _shares_nothing(_request: web.Request) -> web.StreamResponse:

@@ -136,7 +136,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                     welcome = _welcome(settings, address)
                     out.note(welcome)
                     if custody is not None and not settings.join:
-                        out.lines(welcome_lines(settings, address))
+                        out.lines(welcome_lines(settings, address, agent.trusting))
                         page = dashboard_lines(settings, address, agent.gate.dashboard_token())
                         out.lines(f"  {line}" for line in page)
                         if settings.tls_cert is not None:

@@ -318,7 +318,7 @@ def _print_welcome(
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
     out.line()
-    out.lines(welcome_lines(settings, address))
+    out.lines(welcome_lines(settings, address, agent.trusting))
     out.line(f"  versions are signed with {own}")
     out.line("  to watch:")
     out.lines(f"    {line}" for line in page)

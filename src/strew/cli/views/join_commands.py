@@ -18,12 +18,16 @@ HAND_MADE = "  with these flags: --tls-ca CA.pem --tls-cert NAME.pem --tls-key N
 _FOLLOWING = "--follow '*' --into DIR"
 
 
-def welcome_lines(settings: Settings, address: Address) -> list[str]:
+def welcome_lines(settings: Settings, address: Address, trusting: Trusting) -> list[str]:
     """How to join and publish at the process with these settings. The lines may end up in a log, so
     they have no secret, but the commands that make tokens."""
+    how = "here; it prints the command for them"
+    command = f"{token_command(settings, address)} --uses 10"
+    if settings.tls_cert is not None and settings.tls_issuer is None:  # no token lets a machine in
+        how, command = "on each", join_command(address, trusting)
     return [
-        "  to add machines, run here; it prints the command for them:",
-        f"    {token_command(settings, address)} --uses 10",
+        f"  to add machines, run {how}:",
+        f"    {command}",
         "  to publish from here:",
         f"    {push_command(address)}",
         "  to publish from another machine, run here; it prints the command for that:",
