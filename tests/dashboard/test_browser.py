@@ -55,6 +55,10 @@ class Shown:
         self.root, _, self.token = address.partition("#token=")
         self.ids: dict[str, str] = {}
 
+    def new_token(self, role: str, *flags: str) -> str:
+        """`Fleet.token` would run its command in the event loop of the browser."""
+        return str(self.fleet.result("token", "new", "--role", role, *flags)["token"])
+
     def learn(self) -> None:
         """The ids of the nodes, by their names."""
         by_port = {node["port"]: node["id"] for node in self.fleet.api.json("nodes")}
@@ -420,7 +424,7 @@ def test_every_page_works_with_a_scope_and_shows_no_other_name(
     fleet, node = done.fleet, done.fleet.machines["two"]
     (fleet.folder / "secret.bin").write_text("hidden")
     fleet.push(fleet.folder / "secret.bin", "secret:1")
-    token = fleet.token(role, "--scope", scope)
+    token = done.new_token(role, "--scope", scope)
     until(lambda: not at_node or takes(node, token), "the token at the node")
     pages = {
         "/transfers": "app:odd",
@@ -444,7 +448,7 @@ def test_every_page_works_with_a_scope_and_shows_no_other_name(
 
 
 def test_a_node_shows_what_it_knows_itself(done: Shown, chromium: Browser) -> None:
-    node, token = done.fleet.machines["two"], done.fleet.token("read")
+    node, token = done.fleet.machines["two"], done.new_token("read")
     until(lambda: takes(node, token), "the token at the node")
     with looking(chromium, f"http://127.0.0.1:{node.port}/") as look:
         look.go("/members", token)

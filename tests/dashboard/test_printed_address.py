@@ -31,7 +31,7 @@ def test_it_works_in_a_browser_until_it_is_revoked(tmp_path: Path) -> None:
         machines = page.get_by_text("How this process finds the others").first
         machines.wait_for()
 
-        token = fleet.token("read")
+        token = fleet.result("token", "new", "--role", "read")["token"]
         fleet.result("token", "revoke", maker_in(printed().partition("#token=")[2]), "--alone")
         page.get_by_text("this token was revoked").wait_for()
         page.get_by_role("textbox", name="Token").fill(token)

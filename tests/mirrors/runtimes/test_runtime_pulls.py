@@ -154,28 +154,24 @@ def front(tmp_path: Path) -> Iterator[Front]:
         yield front
 
 
-def strict_flags(folder: Path) -> tuple[str, ...]:
+def hand_made_flags(folder: Path) -> tuple[str, ...]:
     files = Issuer(folder).files("node")
     trusted = "ed25519:M3mNYx4j3L2ko3Fln8p32weHQahKAmQMSLCqSuzhWL4"
     return (
-        *("--profile", "strict", "--tls-ca", str(files.ca)),
+        *("--tls-ca", str(files.ca)),
         *("--tls-cert", str(files.certificate), "--tls-key", str(files.key), "--trust", trusted),
     )
 
 
 @pytest.mark.slow
 @pytest.mark.system
-@pytest.mark.parametrize("profile", ["lab", pytest.param("strict", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_hand_made", [False, True])
 def test_runtimes_pull_through_the_node_and_without_it(
-    tmp_path: Path, front: Front, profile: str
+    tmp_path: Path, front: Front, is_hand_made: bool
 ) -> None:
-    flags = strict_flags(tmp_path / "ca") if profile == "strict" else ()
+    flags = hand_made_flags(tmp_path / "ca") if is_hand_made else ()
     with machine(tmp_path) as host:
         node = host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *flags)
-        if flags:
-            words = ("install", "podman", "--listen", node.at, "--root", str(host.root))
-            refused = host.fleet.call("mirror", *words)
-            assert refused.code == 9 and "profile strict" in refused.final["message"]
         for runtime in ("containerd", "podman"):
             assert front.at in host.mirror("install", runtime, *flags[:-2])["registries"]
         kubelet = host.containerd()
