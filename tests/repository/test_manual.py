@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import get_args
 
 import pytest
+import yaml
 from cyclopts import App, CycloptsError, MissingArgumentError
 
 from strew.cli import main
@@ -279,10 +280,11 @@ def test_settings_exist() -> None:
 @in_every_page
 def test_metrics_and_variables_of_the_role_exist(page: str) -> None:
     role = (ROOT / "deploy/ansible/defaults/main.yml").read_text()
+    ignored = yaml.safe_load((ROOT / "deploy/ansible/vars/main.yml").read_text())["strew_ignored"]
     for span in spans_of(page):
         for name in re.findall(r"^strew_\w+", span):
             is_of_role = f"\n{name}:" in role or f"_group: {name}\n" in role
-            assert name.removesuffix("_total") in TABLE or is_of_role, span
+            assert name.removesuffix("_total") in TABLE or is_of_role or name in ignored, span
 
 
 def test_causes_of_slow_transfers_are_all_explained() -> None:
