@@ -287,7 +287,7 @@ async def _user_certificate(
     if path is not None:
         with suppress(OSError):
             age_s = clocks.unix_s() - path.stat().st_mtime
-    if 0 <= age_s < reused_s:
+    if saved is not None and 0 <= age_s < reused_s and not _is_replaced(saved, token):
         return saved
     keyring, key = _verifying(Keyring(pin=pin_of(token)), settings, token, trackers), new_key()
     asked = sorted(trackers or (address,), key=lambda tracker: tracker != address)
@@ -306,6 +306,15 @@ async def _user_certificate(
     if path is not None:
         await in_thread(write_private, path, key + certificate + authority)
     return TlsBytes(authority, certificate, key)
+
+
+def _is_replaced(saved: TlsFiles, token: str) -> bool:
+    """Whether a server has named another authority than that of a saved certificate. A process
+    that has started since the change refuses the earlier one at once."""
+    from strew.security.certificates.authority import is_issued_by
+
+    present, own = _parsed(named_with(pin_of(token))), _parsed(saved.read().chain)
+    return bool(present and own) and not is_issued_by(own[0], present[0])
 
 
 async def _issued_through(
