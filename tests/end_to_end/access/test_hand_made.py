@@ -65,7 +65,7 @@ def test_a_name_is_taken_back_by_whoever_may_give_it(fleet: Strict) -> None:
     admin = Path(fleet.env["HOME"]) / ".local/share/strew/serve" / ADMIN_FILE
     made = ("token", "new", "--token", str(admin), "--role", "publish", "--scope")
     others, own = (fleet.result(*made, scope)["token"] for scope in ("app:*", "brief:*"))
-    refused(fleet.run("rm", "brief:1", "--token", others), "can publish app:*, not brief:1")
+    refused(fleet.run("rm", "brief:1", "--token", others), "can read app:*, does not include")
     fleet.result("rm", "brief:1", "--token", own)
     for machine in fleet.machines.values():
 
@@ -202,8 +202,8 @@ def test_a_node_that_does_not_belong_ends_with_one_line(
         env=fleet.variables_of(env),
     )
     until(lambda: running.process.poll() is not None, "it to be turned away")
-    assert running.stop() == 6
-    assert running.event("error")["code"] == "denied"
+    code, name = (9, "configuration") if kind == "plain" else (6, "denied")
+    assert running.stop() == code and running.event("error")["code"] == name
     assert not list((tmp_path / "in").iterdir()) and "Traceback" not in running.errors
 
 

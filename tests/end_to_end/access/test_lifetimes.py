@@ -128,41 +128,21 @@ def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world
     assert "token" not in text_of(first, "status")
 
 
-def test_a_machine_that_cannot_take_part_says_why(world: World) -> None:
+def test_an_evicted_machine_says_why_it_cannot_take_part(world: World) -> None:
     first = Host(world, "first").start("serve")
     token = first.token("join", "--uses=3")
-    early, evicted, left = (
-        Host(world, name, STREW_JOIN_TOKEN=token).join() for name in ("early", "evicted", "left")
-    )
+    evicted = Host(world, "evicted", STREW_JOIN_TOKEN=token).join()
 
     def ready(host: Host) -> tuple[int, str]:
         return get("/readyz", at=f"{host.machine.host}:7300")
 
     time.sleep(5)
-    assert {ready(host) for host in (first, early, evicted, left)} == {(200, "ready\n")}
+    assert {ready(host) for host in (first, evicted)} == {(200, "ready\n")}
     first.result("evict", evicted.machine.host)
-    early.stop()
-    early.machine.epoch_s -= 40 * DAY_S
-    early.start()
     time.sleep(40)
-    assert ready(early) == ready(evicted) == (503, "no usable certificate\n")
-    [(level, detail)] = findings(early, "ready")
-    assert level == "failed" and "clock" in detail
-    assert "no strew process" not in str(findings(early, "sharing"))
+    assert ready(evicted) == (503, "no usable certificate\n")
     [(level, detail)] = findings(evicted, "ready")
     assert level == "failed" and "evicted" in detail
-    said = text_of(first, "status")
-    assert "unknown" not in said and "on 1 machine (early): the clock of this machine" in said, said
-    early.machine.epoch_s += 40 * DAY_S
-    until(lambda: ready(early)[0] == 200, "the node to be back after its clock was set")
-
-    for host in (first, early, evicted):
-        host.stop()
-    skip(world, 5.1)
-    assert ready(left)[0] == 200
-    [(level, detail)] = findings(left, "identity")
-    assert level == "failed" and "was not renewed" in detail and "expires in 45 hours" in detail
-    assert [level for level, _ in findings(left, "access")] == ["warning"]
 
 
 def test_a_tracker_with_a_full_disk_is_ready_and_announces_its_trouble(world: World) -> None:

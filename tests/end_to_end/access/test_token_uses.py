@@ -102,7 +102,8 @@ def test_a_tracker_that_starts_learns_the_uses_before_it_grants_one(
 
 def test_no_use_comes_back(computers: list[Computer], trackers: list[Computer]) -> None:
     """Not by an eviction, a lapse, a new authority, or trackers that ran one at a time."""
-    first, second, one, *_ = computers
+    first, second, one, witness, _ = computers
+    witness.node(STREW_JOIN_TOKEN=first.token("join"))  # a tracker that starts alone asks it
     token = first.token("join", "--name=web", "--uses=7", "--ephemeral", "--for=90d")
     one.node(STREW_JOIN_TOKEN=token)
     first.admin("evict", one.machine.host)
