@@ -19,7 +19,6 @@ from pathlib import Path
 
 import msgspec
 from cryptography import x509
-from strew.security.fleet_state import TOKENS_FILE
 
 from fuzz import seeds
 from fuzz.streams import streams
@@ -78,7 +77,7 @@ from strew.security.trust.anchors import PublicKey, parse_anchor
 from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem
 from strew.security.trust.policy import Trust
 from strew.security.trust_file import TRUST_FILE, TrustFile
-from strew.security.vault import Vault
+from strew.security.vault import TOKENS_FILE, Vault
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
