@@ -226,15 +226,18 @@ class Connection:
         other end has not carried it out."""
         tls, session, address, token = self._tls, self._session, self._address, self._token
         for _ in range(TRIES_MAX):
+            shown = tls.keyring.files
             try:
                 channel = await tls.channel(
                     session, address, token, is_named=self._is_named, changes=method not in READING
                 )
+                shown = tls.keyring.files
                 request = self._request(channel, method, path, headers, data, timeout)
                 answer = await stack.enter_async_context(request)
             except aiohttp.ClientConnectionError as error:
                 if isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
-                    await tls.adapt(session, address, token, error)
+                    if tls.keyring.files is shown:  # else another request has replaced them
+                        await tls.adapt(session, address, token, error)
                     continue
                 if is_cut_off(error) and await tls.keyring.recheck(address):
                     continue
