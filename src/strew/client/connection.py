@@ -166,13 +166,14 @@ async def _answering(settings: Settings, addresses: tuple[Address, ...]) -> Addr
 
 @asynccontextmanager
 async def connected_to(
-    settings: Settings, address: Address, *, large: bool = False
+    settings: Settings, address: Address, *, large: bool = False, as_peer: bool = False
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
-    whether full-size packets pass. Raises ConfigurationError if there is no credential."""
+    whether full-size packets pass. A client `as_peer` shows the certificate that a token earns, and
+    not the token. Raises ConfigurationError if there is no credential."""
     tls = tls_for(settings, *dict.fromkeys((address, *settings.at)))
     async with _session(large=large) as session:
-        yield NodeClient(session, address, settings.token or "", tls=tls)
+        yield NodeClient(session, address, "" if as_peer else settings.token or "", tls=tls)
 
 
 def connected_by_token(

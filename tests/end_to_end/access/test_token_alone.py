@@ -170,8 +170,9 @@ def check_the_others(host: Host, role: str) -> None:
     assert ("secret-app:1" in completed) == (role in READ)
     found = {f["check"]: f for f in host.run("doctor", f"--join={FIRST}").final["findings"]}
     assert ("access" in found) == (role in READ), found
-    assert ("version" in found) == (role in PUBLISH), str(list(found.values())[-4:])
+    assert ("version" in found) == (role in PUBLISH), found
     assert role in PUBLISH or "role publish" in found["reached"]["remedy"]
+    assert role not in PUBLISH or found["path"]["level"] == "ok"
 
 
 def check_functions(host: Host, role: str) -> None:

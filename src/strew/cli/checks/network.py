@@ -106,7 +106,7 @@ async def _findings(
     """The findings and the report of one process. There are none if it cannot be reached, which is
     reported elsewhere."""
     try:
-        async with connected_to(settings, address) as client:
+        async with connected_to(settings, address, as_peer=True) as client:
             async with _listening(settings.listen) as listener:
                 started_s = clocks.unix_s()
                 request = ProbeRequest(port=listener.port, nonce=listener.nonce)
@@ -238,7 +238,7 @@ async def _path(settings: Settings, address: Address) -> Finding:
     """Whether full-size packets pass in both directions. It has a connection of its own, because
     the TLS handshake has such packets too."""
     started_s = clocks.monotonic_s()
-    connecting = connected_to(settings, address, large=True)
+    connecting = connected_to(settings, address, large=True, as_peer=True)
     try:
         async with asyncio.timeout(PATH_WITHIN_S), connecting as client:
             await client.greet()
