@@ -15,6 +15,7 @@ from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.holding import HeldCertificate
+from strew.security.key_files import new_signing_key
 from strew.tracker.postgres.database import Database
 from strew.tracker.postgres.shared_files import SharedHolders
 from tests.end_to_end.trackers.pairs import KINDS, WITHIN_S, start
@@ -187,7 +188,8 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
 ) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         one = fleet.tracker("one")
-        signing = ("--sign-with", str(one.data / "publisher.key")) if shares_key else ()
+        new_signing_key(own := tmp_path / "own.key")
+        signing = () if shares_key else ("--sign-with", str(own))
         two = fleet.tracker("two", "--join", one.at, *signing)
         first_key = one.running.event("listening")["publisher"]
         node = fleet.member("node", "--trust", first_key, by=[one.at, two.at], follow="app:*")
