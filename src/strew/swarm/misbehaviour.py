@@ -4,7 +4,7 @@ A peer's other claims are believed, because proving each would take a round trip
 bounded instead: a report can only cost a machine its place in the plan, and a node that gets
 nothing ignores what its neighbours claim.
 
-A ban is of a node id. In a fleet that is not locked, anyone with the fleet key can take a new id.
+A ban is of a node id. A new id needs a join token or the fleet key.
 """
 
 from __future__ import annotations

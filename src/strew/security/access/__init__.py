@@ -1,1 +1,1 @@
-"""Access rules for routes and messages, tokens, signed requests, joining, and rate limits."""
+"""Access rules for routes and messages, tokens, joining, and rate limits."""

@@ -1,1 +1,1 @@
-"""Certificates of profile strict: issuing, loading, identities, evictions, and TLS contexts."""
+"""Certificates: issuing, loading, identities, evictions, and TLS contexts."""

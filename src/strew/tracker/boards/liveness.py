@@ -32,7 +32,7 @@ def has_ended(record: NodeRecord, state: MemberState) -> bool:
 
 async def probe(host: str, port: int) -> Probe:
     """Send a request to an address, and return what happened. Any answer shows a running process,
-    also a closed connection: in profile strict a process closes those without TLS."""
+    also a closed connection."""
     try:
         async with asyncio.timeout(CONNECT_WITHIN_S):
             reader, writer = await asyncio.open_connection(host, port)
