@@ -187,6 +187,7 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
     shares_key: bool, tmp_path: Path
 ) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
+        del fleet.env["STREW_FLEET_KEY"]
         one = fleet.tracker("one")
         new_signing_key(own := tmp_path / "own.key")
         signing = () if shares_key else ("--sign-with", str(own))

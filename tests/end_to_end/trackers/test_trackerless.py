@@ -104,7 +104,7 @@ def untimed(value: Any) -> Any:
 
 
 TIMED = {"up_s", "heard_s", "lease_s", "done_s", "done_s_last", "done_s_median", "added_unix_s"}
-TIMED |= {"left_s"}
+TIMED |= {"expiries"}  # the first node leaves out the signatures that it renews
 TIMED |= {"transfers"}  # these are of what each node saw
 
 
