@@ -16,7 +16,7 @@ strew_tls: /etc/strew/tls
 strew_version_min: "0.4"
 # A fleet that has a CA from an earlier run keeps it.
 strew_is_hand_made: >-
-  {{ 'tls-cert' in strew_serve_settings
+  {{ 'tls-cert' in hostvars[strew_serve_host].strew_serve_settings | default(strew_serve_settings)
      or strew_trackers_have.results | selectattr('stdout', 'search', 'hand-made') | list | length > 0 }}
 strew_needs_tracker_token: "{{ inventory_hostname not in strew_in_fleet + [strew_serve_host] }}"
 strew_is_ipv6: "{{ ':' in strew_address }}"
