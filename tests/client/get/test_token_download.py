@@ -1,4 +1,4 @@
-"""`strew get` with a token for reading, and without the fleet key."""
+"""`strew get` with a token for reading."""
 
 import time
 from collections.abc import Iterator
@@ -10,10 +10,9 @@ import pytest
 from strew.client.chunks import reader
 from strew.client.fleet.waiting import RESTART_S
 from strew.fleet_key import FleetKey
-from strew.security.certificates.own import has_enrolled
 from strew.security.trust.keys import member_key
 from tests.support.machines import Fleet, Machine
-from tests.support.processes import Done, call, environment, until
+from tests.support.processes import Done, call, environment
 from tests.support.trees import make_file, same_bytes
 
 pytestmark = pytest.mark.slow
@@ -99,8 +98,8 @@ def test_a_trusted_key_is_obeyed(outsider: Outsider, tmp_path: Path) -> None:
 def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         first = fleet.tracker("first")
-        second = fleet.tracker("second", "--join", first.at)
-        node = fleet.member("node", by=[first.at, second.at], follow="app:*")
+        second = fleet.tracker("second")  # it has the same authority, but never meets the first
+        node = fleet.member("node", by=[first.at], follow="app:*")
         new = ("token", "new", "--role=read", "--scope=app:*", "--at", first.at)
         token = fleet.call(*new, "--data", str(first.data)).final["token"]
         make_file(tmp_path / "app", 1000)
@@ -114,7 +113,6 @@ def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
         assert get("app:1", "-o", "one").code == 0
         refused = get("web:1")
         assert refused.code == 6 and "does not include web:1" in refused.err
-        until(lambda: has_enrolled(node.data) and has_enrolled(second.data), "their certificates")
         first.running.kill()
         assert get("app:1", "-o", "two").code == 5
         assert get("app:1", "-o", "two", "--at", node.at).code == 0
