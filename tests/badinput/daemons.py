@@ -95,6 +95,8 @@ class Daemons:
         """One well-formed request to `serve` or `node`, whatever is in it. Without a `role` it
         shows no credential."""
         given = {"Authorization": f"Bearer {self.read_token}"} if role == "read" else {}
+        if role and method == "POST":
+            given["Content-Type"] = "application/json"
         given |= {name.replace("_", "-"): value for name, value in headers.items()}
         address = "127.0.0.1", self.ports[daemon]
         connection = http.client.HTTPConnection(*address, timeout=PATIENCE_S)
