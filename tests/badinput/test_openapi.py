@@ -5,8 +5,8 @@ hypothesis chooses them, seeded as everywhere.
 """
 
 import json
+import ssl
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,10 +14,11 @@ import requests
 import schemathesis
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from requests.adapters import HTTPAdapter
 from schemathesis import GenerationMode
 from schemathesis.checks import CHECKS, load_all_checks
 
-from strew.security.access.routes import ADMIN, NODE, PUBLISH, ROUTES, Pass, Route
+from strew.security.access.routes import ADMIN, PUBLISH, ROUTES, Pass, Route
 from strew.security.vault import ADMIN_FILE
 from tests.badinput.daemons import PATIENCE_S, Daemons, running_daemons
 
@@ -65,17 +66,23 @@ def schemas(daemons: Daemons) -> dict[str, Any]:
     }
 
 
-def token(daemons: Daemons, daemon: str, row: Route) -> str:
-    """One that opens this route."""
-    if row.admits == ADMIN:
-        data = daemons.node.data
-        if daemon == "serve":
-            data = Path(daemons.fleet.env["HOME"]) / ".local/share/strew/serve"
-        return (data / ADMIN_FILE).read_text().strip()
-    if row.admits == PUBLISH:
-        return daemons.key.publish_token()
-    assert row.admits == NODE or isinstance(row.admits, Pass) or row.admits >= NODE
-    return daemons.key.node_token()
+class WithCertificate(HTTPAdapter):
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self._context = context
+        super().__init__()
+
+    def init_poolmanager(self, *arguments: Any, **more: Any) -> None:
+        super().init_poolmanager(*arguments, **more, ssl_context=self._context)
+
+
+def session_for(daemons: Daemons, daemon: str, row: Route) -> requests.Session:
+    """A session with a credential that opens this route."""
+    session, role = requests.Session(), "publish" if row.admits is PUBLISH else "node"
+    session.mount("https://", WithCertificate(daemons.tls(role)))
+    if row.admits is ADMIN:
+        data = daemons.fleet.data if daemon == "serve" else daemons.node.data
+        session.headers["Authorization"] = f"Bearer {(data / ADMIN_FILE).read_text().strip()}"
+    return session
 
 
 def known(daemons: Daemons, daemon: str, row: Route) -> dict[str, str]:
@@ -109,11 +116,11 @@ def test_every_answer_is_as_the_document_says(
         operation.as_strategy(generation_mode=GenerationMode.POSITIVE),
         operation.as_strategy(generation_mode=GenerationMode.NEGATIVE),
     )
-    headers = {"Authorization": f"Bearer {token(daemons, daemon, row)}"}
-    base = f"http://127.0.0.1:{daemons.ports[daemon]}"
+    base = f"https://127.0.0.1:{daemons.ports[daemon]}"
 
     statuses: set[int] = set()
-    with requests.Session() as session:
+    with session_for(daemons, daemon, row) as session:
+        headers = {k: v for k, v in session.headers.items() if k == "Authorization"}
 
         @settings(
             max_examples=EXAMPLES[daemon], suppress_health_check=list(HealthCheck), database=None
