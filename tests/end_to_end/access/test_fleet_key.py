@@ -9,8 +9,11 @@ from pathlib import Path
 import pytest
 
 from strew.agent.trust.keeper import OVERLAP_S
+from strew.api.handlers import joining
+from strew.security.access.joining import renewal_statement
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import publisher_key
+from strew.security.trust_file import TRUST_FILE
 from tests.end_to_end.access.hosts import joined
 from tests.support.machines import Fleet
 from tests.support.processes import until
@@ -266,3 +269,18 @@ def test_a_second_tracker_with_the_key_gets_the_signing_key(virtual: World) -> N
     first = with_key(virtual, "first").start("serve")
     second = with_key(virtual, "second").start("serve", f"--join={FIRST}")
     assert publisher_key(second.data).public == publisher_key(first.data).public
+
+
+@pytest.mark.guard("Signed versions")
+def test_a_node_takes_no_keys_that_the_authority_has_not_signed(
+    virtual: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The answer to a renewal comes over a connection that the node has not verified."""
+    signer = publisher_key(with_key(virtual, "first").start("serve").data).public.text
+    with monkeypatch.context() as patch:
+        patch.setattr(joining, "renewal_statement", lambda asked, _: renewal_statement(asked, ()))
+        one = with_key(virtual, "a").join()
+        time.sleep(5)
+        assert not (one.data / TRUST_FILE).exists()
+    time.sleep(30)
+    assert signer in (one.data / TRUST_FILE).read_text()
