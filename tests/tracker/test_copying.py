@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from strew.agent.trust.custody import make_authority
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageError
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import Grant
 from strew.security.audit import AuditLog
 from strew.security.key_files import publisher_key
@@ -34,7 +34,7 @@ def filled(folder: Path) -> str:
     state.apply([PutPublication(publication("old", 3)), PutPublication(publication("app", 5))])
     state.apply([PutPublication(withdrawal_of(publication("old", 3), 5, 1.0))])
     state.close()
-    (folder / "fleet.key").write_text(FleetKey(bytes(32)).text + "\n")
+    make_authority(folder)
     publisher_key(folder)
     TrustFile(folder).change(
         lambda policy: policy.trusting(Anchor(ALICE.public)).revoking(BOB.public.id)
@@ -65,7 +65,7 @@ def test_all_that_another_tracker_needs_comes_along(database_url: str, tmp_path:
     assert after.manifest(artifact_id("app")) == b"app"
     before.close()
     after.close()
-    sources = {name: [name] for name in ("fleet.key", "publisher.key", TRUST_FILE)}
+    sources = {name: [name] for name in ("authority.key", "publisher.key", TRUST_FILE)}
     sources["audit.log"] = ["audit.log.1", "audit.log"]
     for name, parts in sources.items():
         expected = b"".join((tmp_path / "from" / part).read_bytes() for part in parts)
@@ -94,7 +94,7 @@ def test_a_database_of_another_fleet_is_refused(database_url: str, tmp_path: Pat
     filled(tmp_path / "from")
     (tmp_path / "other").mkdir()
     SqliteState(tmp_path / "other" / "tracker.sqlite").close()
-    (tmp_path / "other" / "fleet.key").write_text(FleetKey(bytes([1] * 32)).text)
+    make_authority(tmp_path / "other")
     with (
         opened(str(tmp_path / "other"), is_source=True) as origin,
         opened(database_url, is_source=False) as into,

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from strew.errors import ConfigurationError
+from strew.security.key_files import PUBLISHER_FILE
 from strew.security.vault import TOKENS_FILE, parse_saved
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.setting import parse_database
@@ -46,12 +47,12 @@ class DatabaseLocation:
         """Store the small files in the database. Raises ConfigurationError if a tracker of another
         fleet has used the database."""
         with changing_files(self._database) as cursor:
-            own = files.get(AUTHORITY_FILE)
-            if own is not None and stored_file(cursor, AUTHORITY_FILE) not in (None, own):
-                raise ConfigurationError(
-                    "the database belongs to a fleet with another authority",
-                    hint="copy to a new database",
-                )
+            for name in files.keys() & {AUTHORITY_FILE, PUBLISHER_FILE}:
+                if stored_file(cursor, name) not in (None, files[name]):
+                    raise ConfigurationError(
+                        "the database belongs to a fleet with another key",
+                        hint="copy to a new database",
+                    )
             for name, content in files.items():
                 if name == TOKENS_FILE:
                     parse_saved(content, name)  # damaged tokens would stop all trackers
