@@ -186,7 +186,8 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Containers) -> Non
     fleet.play(f"--limit web2 --extra-vars strew_version={newest[:-1]}1")
     assert fleet.on(WEB2, "dpkg-query --show strew").endswith("-1\n")
 
-    assert "needs a token" in fleet.on(WEB2, "echo > a; ! strew push a app:2 --at 10.0.0.1")
+    refusal = fleet.on(WEB2, "echo > a; ! strew push a app:2 --at 10.0.0.1")
+    assert "does not allow a push" in refusal
     assert " live " not in fleet.on(WEB1, "strew token ls | grep ansible")
     fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
     for address in (WEB1, WEB2):
