@@ -9,11 +9,13 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client import CollectorRegistry
 
+from strew.api.server import bodies as bodies_module
 from strew.api.server import gate
 from strew.api.server.gate import Gate, Guard, RequestMetrics, host_rule
 from strew.discovery.announce.rate_limit import ANNOUNCE_BURST, TRACKER_SLACK
 from strew.errors import UnavailableError
 from strew.security.vault import Vault
+from tests.net.ends import until
 from tests.tracker.served import listening, served, tracker_keyring
 
 
@@ -164,6 +166,39 @@ async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: s
                 async with asyncio.timeout(0.05):
                     await others.read()
     assert record.id not in the_gate._open
+
+
+@pytest.mark.guard("A token does nothing after its revocation")
+async def test_a_client_that_has_gone_changes_nothing_with_a_revoked_token(tmp_path: Path) -> None:
+    """Its connection ends between the end of its body and the check that follows."""
+    has_begun, has_ended, bodies = asyncio.Event(), asyncio.Event(), []
+
+    async def publish(request: web.Request) -> web.Response:
+        has_begun.set()
+        try:
+            body = await request.content.read()
+            vault.revoke(record.id)
+            writer.close()
+            await until(lambda: request.transport is None)
+            request[bodies_module._TAKEN].check()
+            bodies.append(body)
+        finally:
+            has_ended.set()
+        return web.Response()
+
+    vault = Vault(tmp_path)
+    the_gate = Gate(tracker_keyring(), RequestMetrics(CollectorRegistry()), Guard(vault=vault))
+    app = web.Application(middlewares=[the_gate.strangers])
+    app.add_routes(the_gate.routes({"publish": publish}))
+    record, token = vault.make("publish")
+    async with listening(app) as address, asyncio.timeout(90.0):
+        _, writer = await asyncio.open_connection(*address)
+        writer.write(
+            b"PUT /api/v1/names/app/1 HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\n"
+            b"Content-Length: 2\r\n\r\n{}" % token.encode()
+        )
+        await has_ended.wait()
+    assert has_begun.is_set() and not bodies
 
 
 @pytest.mark.parametrize("error", [RuntimeError("a bug"), UnavailableError("it stops")])

@@ -263,7 +263,7 @@ class Gate:
         """Answer with a token for the addresses of an artifact's files at this process."""
         artifact, grant = parse_artifact_id(request.match_info["id"]), _proved.get()
         assert grant is not None
-        tls, ended_s = request.get_extra_info("ssl_object"), self.ended_s(grant.by)
+        tls, ended_s = request[_TLS][0], self.ended_s(grant.by)
         token = self._credentials.address_token(grant, tls, artifact, ended_s)
         return json_response(AddressToken(token))
 
@@ -306,6 +306,7 @@ class Gate:
     ) -> web.StreamResponse:
         _proved.set(None)
         _limit.set(None)
+        request[_TLS] = request.get_extra_info("ssl_object"), request.get_extra_info(CERTIFIED)
         try:
             self.check_host(request)
             await self._check_protocol(row, request)
@@ -393,9 +394,7 @@ class Gate:
     def _check_again(self, row: Route, request: web.Request) -> None:
         """Refuse a request whose credential has ended since it was admitted."""
         before = _proved.get()
-        if before is None or request.transport is None:  # the handler notices a lost connection
-            return
-        if (found := self._checked(row, request)) != before:
+        if before is not None and (found := self._checked(row, request)) != before:
             raise _unauthorized(request, found if isinstance(found, Fault) else Fault.UNKNOWN)
 
     def _record_shown(self) -> Record | None:
@@ -486,7 +485,7 @@ class Gate:
                 return credentials.address(token, request.match_info["id"], self.ended_s)
         if certified is None:
             return Fault.UNKNOWN
-        return credentials.certificate(certified, request.get_extra_info("ssl_object"))
+        return credentials.certificate(certified, request[_TLS][0])
 
     def _shown_by(self, row: Route, request: web.Request) -> Grant:
         """What the request proves. A token that has ended is noted for the audit log: only its
@@ -627,6 +626,10 @@ _proved: ContextVar[Grant | None] = ContextVar("proved", default=None)
 
 _IS_CONFINED = web.RequestKey("is_confined", bool)
 
+_TLS = web.RequestKey("tls", tuple)
+"""The TLS object of a request's connection, and the identity in its certificate. They are checked
+again after the client may have gone."""
+
 _ENDED_TOKEN = web.RequestKey("ended_token", str)
 """The id of the revoked or expired token that a request has proved."""
 
@@ -636,7 +639,7 @@ _limit: ContextVar[Limit | None] = ContextVar("limit", default=None)
 
 def certified_of(request: web.Request) -> Certified | None:
     """The identity in the caller's certificate, if it has shown one."""
-    certified: Certified | None = request.get_extra_info(CERTIFIED)
+    certified: Certified | None = request[_TLS][1]
     return certified
 
 
