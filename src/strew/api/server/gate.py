@@ -222,7 +222,7 @@ class Gate:
         else."""
         self.upcoming: Callable[[str], str] = lambda artifact: ""
         """The name that a trusted notice gives an artifact; empty if there is none."""
-        self._known = KnownArtifacts()
+        self._known = KnownArtifacts(clocks.monotonic_s)
         self.ended_s: Callable[[str], float] = lambda holder: 0.0
         """When the holder of a certificate was last evicted, or its token revoked; 0 if never."""
         self.lacking: Callable[[bool], str] = lambda with_database: ""
@@ -365,6 +365,7 @@ class Gate:
         grant, loop = _proved.get(), asyncio.get_running_loop()
         if grant is None or Role.NODE in grant.roles:
             return await answer()
+        timer: asyncio.TimerHandle
 
         def look() -> None:
             nonlocal timer
@@ -375,7 +376,7 @@ class Gate:
                 _expire(end)
 
         end = asyncio.timeout(None)
-        timer: asyncio.TimerHandle = loop.call_later(RECHECK_S, look)
+        timer = loop.call_later(RECHECK_S, look)
         ends = self._open.setdefault(grant.by, set())
         ends.add(end)
         try:

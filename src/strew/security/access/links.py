@@ -12,11 +12,9 @@ The page does that at once, and a tab keeps the session token as long as it is o
 
 import hmac
 import re
-from typing import Annotated, Final
+from typing import Annotated, Final, Protocol
 
 import msgspec
-
-from strew.security.certificates.keyring import Keyring
 
 LINK_S = 86_400.0
 """How long a printed address opens the dashboard. Lower: it has expired before someone scrolls back
@@ -35,6 +33,16 @@ BY_TOKEN, BY_CERTIFICATE = "t.", "c."
 _TOKEN: Final = re.compile(r"[a-z]\.([0-9a-f]{16,32})\.([0-9]{1,12})\.[0-9a-f]{32}", re.ASCII)
 
 
+class Secrets(Protocol):
+    """Has the secrets of a process: strew.security.certificates.keyring.Keyring."""
+
+    @property
+    def files(self) -> object:
+        """None while the process has no certificate, and so no secrets."""
+
+    def secret(self, label: bytes) -> bytes: ...
+
+
 class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Body of POST /api/v1/session: the token of a printed address."""
 
@@ -47,7 +55,7 @@ class SessionAnswer(msgspec.Struct, frozen=True):
     token: str
 
 
-def make_link(keyring: Keyring, kind: str, maker: str, ends_s: float, about: bytes = b"") -> str:
+def make_link(keyring: Secrets, kind: str, maker: str, ends_s: float, about: bytes = b"") -> str:
     """A token that ends at a unix time; with 0, only its maker ends it. It is valid only together
     with `about`."""
     said = f"{kind}{maker}.{int(ends_s)}."
@@ -60,7 +68,7 @@ def maker_in(token: str) -> str:
     return found[1] if (found := _TOKEN.fullmatch(token)) else ""
 
 
-def is_open(keyring: Keyring, kind: str, token: str, now_s: float, about: bytes = b"") -> bool:
+def is_open(keyring: Secrets, kind: str, token: str, now_s: float, about: bytes = b"") -> bool:
     """Whether this process has made a token of this kind, and it has not expired."""
     found = _TOKEN.fullmatch(token)
     if found is None or keyring.files is None:

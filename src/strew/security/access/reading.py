@@ -16,7 +16,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.content.name_patterns import any_matches
 from strew.errors import DeniedError
@@ -88,15 +87,16 @@ class KnownArtifacts:
     from it. A push needs that before its artifact has a name, and a download after the name has
     moved on. Only a caller that has had the files, or could read them, has their manifest."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
         self._until_s: BoundedMap[tuple[str, str], float] = BoundedMap(KNOWN_MAX)
 
     def add(self, holder: str, artifact: str) -> None:
-        self._until_s[holder, artifact] = clocks.monotonic_s() + KNOWN_S
+        self._until_s[holder, artifact] = self._clock() + KNOWN_S
 
     def has(self, holder: str, artifact: str) -> bool:
         until_s = self._until_s.get((holder, artifact))
-        return until_s is not None and clocks.monotonic_s() < until_s
+        return until_s is not None and self._clock() < until_s
 
 
 class Limit(msgspec.Struct, frozen=True):
@@ -109,7 +109,7 @@ class Limit(msgspec.Struct, frozen=True):
     names: Callable[[], NameIndex]
     upcoming: Callable[[str], str] = lambda artifact: ""
     holders: tuple[str, ...] = ()
-    known: KnownArtifacts = msgspec.field(default_factory=KnownArtifacts)
+    known: KnownArtifacts | None = None
     publishes: bool = False
 
     def has(self, reference: str) -> bool:
@@ -124,14 +124,16 @@ class Limit(msgspec.Struct, frozen=True):
 
     def has_artifact(self, artifact: str) -> bool:
         """Whether an artifact is readable."""
-        return self.has_name_of(artifact) or any(
-            self.known.has(holder, artifact) for holder in self.holders
-        )
+        known = self.known
+        if known is not None and any(known.has(holder, artifact) for holder in self.holders):
+            return True
+        return self.has_name_of(artifact)
 
     def add_artifact(self, artifact: str) -> None:
         """Note that the caller has an artifact; see `KnownArtifacts`."""
-        for holder in self.holders:
-            self.known.add(holder, artifact)
+        if self.known is not None:
+            for holder in self.holders:
+                self.known.add(holder, artifact)
 
     def check(self, op: str, artifact: ArtifactId | None, reference: str | None) -> None:
         """Check the artifact or name in a request. Raises DeniedError if it is not readable, and
