@@ -15,6 +15,7 @@ from strew.security.certificates.authority import Authority
 from strew.security.certificates.holders import CertificateHolders
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import issue_by_key
+from strew.security.key_files import publisher_key
 
 
 def with_key(settings, key):
@@ -37,7 +38,8 @@ async def running_node(settings, store, key, trusting=None, seeds=(), **more):
 @asynccontextmanager
 async def running_tracker(settings, store, key, trusting=None, **more):
     settings = with_key(settings, key)
-    folder, trusting = settings.data_folder, trusting or trusting_of(settings)
+    folder = settings.data_folder
+    trusting = trusting or trusting_of(settings, publisher=publisher_key(folder))
     custody = Custody(settings, peer_id_in(folder), CertificateHolders(folder))
     protection = Protection.of_member(settings, trusting, custody.holding)
     async with (

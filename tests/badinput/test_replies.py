@@ -136,7 +136,10 @@ def test_a_reply_that_no_tracker_gives_is_one_line(daemons: Daemons, name: str) 
     with lying(daemons.key, {"/": answer}) as liar:
         check_refused(get(daemons, liar), code, words, daemons.fleet.folder)
         # nobody follows a redirect; whose connection breaks without a word is asked once more
-        assert len(set(liar.requests)) == 1 and len(liar.requests) <= 2
+        asked = [request for request in liar.requests if "/api/v1/authority " not in request]
+        assert len(set(asked)) == 1 and len(asked) <= 2
+        # TLS refuses a certificate in that way too, so the command asks whether its key has ended
+        assert len(liar.requests) - len(asked) <= 2 * (len(asked) - 1)
 
 
 def answers_for(artifact: str, raw: bytes) -> dict[str, Answer]:

@@ -161,7 +161,9 @@ async def test_no_member_is_expected_to_download_a_withdrawn_name() -> None:
 async def test_a_withdrawn_name_can_be_drafted_for_another_signature() -> None:
     node = Node()
     unused: Any = None
-    publisher = GossipPublisher(node.rumours.driver, node.view, unused, {}, {}, None, unused)
+    publisher = GossipPublisher(
+        node.rumours.driver, node.view, unused, unused, {}, {}, None, unused
+    )
     draft = await publisher.withdraw("app:1", draft=True)
     node.rumours.publish(draft)
     with pytest.raises(NotFoundError):

@@ -34,6 +34,7 @@ from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.net.ports.datagram import DatagramPort, Label
 from strew.net.sockets.hosts import own_host
 from strew.protocol.messages import swarm_key_of
+from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import until
 from tests.agent.roles import running_node, running_tracker
@@ -157,8 +158,10 @@ async def test_the_number_of_simultaneous_exchanges_is_limited() -> None:
     driver = Driver(asyncio.get_running_loop())  # without a node no exchange is answered
     carrier = Gossiping(driver, KEY, Mock(), Mock(), (), dht_open=False)
     body = encode(Entries(member(1)))
+    shown = {CERTIFIED: Certified(member(1).id)}
     *waiting, last = (
-        asyncio.create_task(carrier.respond(body, None)) for _ in range(EXCHANGES_MAX + 1)
+        asyncio.create_task(carrier.respond(body, asyncio.BaseTransport(shown)))
+        for _ in range(EXCHANGES_MAX + 1)
     )
     with pytest.raises(UnavailableError, match="too many exchanges"):
         await last

@@ -22,6 +22,7 @@ from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.process import Process
 from strew.agent.roles.guest import open_guest
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
@@ -255,8 +256,13 @@ async def test_a_tracker_hears_only_whom_it_knows(
 ) -> None:
     async with small_fleet(tmp_path, monkeypatch, nodes=0) as fleet:
         client = fleet.origin.trackers.client(fleet.origin.trackers.names[0])
+        telemetry = Telemetry(node=PeerId("b" * 32), at_s=0.0)
+        with pytest.raises(StrewError, match="not valid for peer"):
+            await client.telemetry(telemetry)
+        tls = Negotiator(keyring_of(telemetry.node))
+        stranger = NodeClient(fleet.origin.clients.session, client.address, tls=tls)
         with pytest.raises(StrewError, match="has not announced"):
-            await client.telemetry(Telemetry(node=PeerId("b" * 32), at_s=0.0))
+            await stranger.telemetry(telemetry)
 
 
 @pytest.mark.slow

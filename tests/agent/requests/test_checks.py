@@ -6,19 +6,21 @@ import pytest
 
 from strew.agent.process import Process
 from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.api.formats.values import CheckRequest
 from strew.content.reference import Address, Name
 from strew.errors import DeniedError
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from tests.agent.gossiping_fleet import member, serving
+from tests.support.keyrings import keyring_of
 
 NAME = Name("app", "1")
 
 
 def client_of(agent: Process) -> NodeClient:
     assert agent.clients.session is not None
-    return agent.clients.at(Address(*agent.address))
+    return NodeClient(agent.clients.session, Address(*agent.address), tls=Negotiator(keyring_of()))
 
 
 @pytest.mark.parametrize("process", [serving, member])
