@@ -27,7 +27,7 @@ from strew.discovery.announce.registry import NODES_MAX
 from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
-from strew.security.access.tokens import ENDED_KEPT_S, TOKENS_MAX, Record, quota_used
+from strew.security.access.tokens import ENDED_KEPT_S, FLEET_KEY_TOKEN, TOKENS_MAX, Record, quota_used
 from strew.security.trust.signing import RENEWED_BELOW, UNSIGNED, Signatory
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
@@ -57,6 +57,7 @@ def ending_tokens(records: Iterable[Record], now_s: float) -> list[Record]:
         for record in records
         if not (record.revoked_s or 0 < record.expires_s <= record.made_s + SHORT_S)
         if now_s - record.ended_s(now_s) <= ENDED_KEPT_S
+        if record.id != FLEET_KEY_TOKEN  # it is meant to end
     ]
     found = []
     succeeded: set[tuple[str, str]] = set()

@@ -68,6 +68,7 @@ def _tell_of_replacement(out: Output, *, is_asked: bool) -> None:
         out.line("the fleet has a new authority; certificates of the old one expire in a minute")
     else:
         out.line("the fleet is locked: the fleet key no longer counts")
+        out.note("its holders can still read for a minute, while the machines change certificates")
         out.note("to add a machine: strew token new --role join")
     out.note("machines that are off follow at their next start, and tokens stay valid")
     out.note("make a new backup of the tracker: an earlier one has the old authority")

@@ -77,7 +77,8 @@ _EMPTIED: Final[Mapping[str, Any]] = {
     "owner": "",
     "trouble": "",
 }
-"""Fields with free text that may contain names or digests, and their replacements."""
+"""Fields with free text that may contain names or digests, and their replacements. The
+trouble of a refused machine stays, as it names only two versions of strew."""
 
 _GONE: Final = object()
 
@@ -221,7 +222,7 @@ class Limit(msgspec.Struct, frozen=True):
         for field, content in value.items():
             if field.startswith("blake3:") and not has_artifact(field):
                 continue
-            if field in _EMPTIED:
+            if field in _EMPTIED and not (field == "trouble" and value.get("is_refused")):
                 kept[field] = _EMPTIED[field]
             elif field in ("references", "newer", "follows") and isinstance(content, list):
                 kept[field] = list(filter(self._has_text, content))
