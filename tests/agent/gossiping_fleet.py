@@ -16,6 +16,8 @@ import msgspec
 from strew.agent.process import Process
 from strew.agent.roles.guest import open_guest
 from strew.agent.trust.trusting import open_trusting
+from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.protocol.publication import Publication
@@ -61,6 +63,13 @@ async def serving(folder: Path, **settings: Any) -> AsyncIterator[Process]:
                 yield agent
     finally:
         disk.close()
+
+
+def publisher_at(origin: Process) -> NodeClient:
+    """A client of a process, with the certificate of a command that has the fleet key."""
+    return NodeClient(
+        origin.clients.session, Address(*origin.address), tls=Negotiator(keyring_of())
+    )
 
 
 async def push(origin: Process, path: Path, reference: str) -> Publication:

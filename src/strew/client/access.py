@@ -20,7 +20,7 @@ from strew.api.client.negotiating import Negotiator
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
 from strew.client.keyring import tls_for
-from strew.client.machine.local_nodes import nodes_here
+from strew.client.local_nodes import nodes_here
 from strew.content.reference import Address, Reference
 from strew.errors import (
     ConfigurationError,

@@ -19,6 +19,8 @@ PATTERN_PATTERN = rf"^{_LETTERS}(:{_LETTERS})?\Z"
 
 _PATTERN = re.compile(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
 
+_WILD = re.compile(r"[*?]|\[[^\]]*\]")
+
 
 def parse_pattern(text: str) -> str:
     """Parse a pattern. UsageError names the rule that it breaks."""
@@ -38,6 +40,22 @@ def whole_pattern(pattern: str) -> str:
 def matches(pattern: str, reference: str) -> bool:
     """Whether `pattern` matches ``NAME:TAG``; case counts."""
     return fnmatchcase(reference, whole_pattern(pattern))
+
+
+def overlap(one: str, other: str) -> bool:
+    """Whether two patterns may match the same reference. This compares only what stands before the
+    first and after the last wildcard of each name and tag, so it errs towards True."""
+    parts = zip(whole_pattern(one).split(":"), whole_pattern(other).split(":"), strict=False)
+    return all(_parts_overlap(*pair) for pair in parts)
+
+
+def _parts_overlap(one: str, other: str) -> bool:
+    ones, others = _WILD.split(one), _WILD.split(other)
+    if len(ones) == 1 or len(others) == 1:
+        return fnmatchcase(one, other) if len(ones) == 1 else fnmatchcase(other, one)
+    start, longer_start = sorted((ones[0], others[0]), key=len)
+    end, longer_end = sorted((ones[-1], others[-1]), key=len)
+    return longer_start.startswith(start) and longer_end.endswith(end)
 
 
 def any_matches(patterns: Iterable[str], reference: str) -> bool:

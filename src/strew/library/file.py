@@ -16,7 +16,7 @@ from strew.api.formats.places import signature_of
 from strew.client.access import Access
 from strew.client.deadlines import Deadline
 from strew.client.fleet.waiting import retrying
-from strew.client.machine.local_nodes import OnDisk
+from strew.client.local_nodes import OnDisk
 from strew.client.read.reading import FileReading, Located, find_on_disk, locate
 from strew.client.remote_sources import Import
 from strew.client.versions.finding import outage_of

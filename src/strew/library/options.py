@@ -7,7 +7,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from strew.client.machine.local_nodes import nodes_here
+from strew.client.local_nodes import nodes_here
 from strew.content.selection import Patterns, Selection
 from strew.errors import UsageError
 from strew.fleet_key import FleetKey

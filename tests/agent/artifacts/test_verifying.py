@@ -15,9 +15,17 @@ from strew.agent.requests import transfers
 from strew.client.push.local_input import ingested
 from strew.client.push.notice import UploadNotice
 from strew.client.push.upload import Uploaded, upload
-from strew.content.reference import Address, Name
+from strew.content.reference import Name
 from tests.agent.artifacts.stores import Stalling
-from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
+from tests.agent.gossiping_fleet import (
+    content,
+    member,
+    publish,
+    publisher_at,
+    serving,
+    until,
+    write,
+)
 from tests.support.node_settings import KEY, settings_in
 from tests.support.rot import rot
 
@@ -28,7 +36,7 @@ async def pushed(origin: Process, path: Path, out: mock.Mock | None = None) -> U
     """Upload a file as `strew push` does."""
     out, folder = out or mock.Mock(), path.with_name("publisher")
     settings = msgspec.structs.replace(settings_in(folder), fleet_key=KEY.text)
-    client = origin.clients.at(Address(*origin.address))
+    client = publisher_at(origin)
     async with ingested(path, folder, out) as source:
         notice = UploadNotice(client, Name("app", "2"), None)
         return await upload(settings, client, source, out, notice)

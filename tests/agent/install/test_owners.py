@@ -25,6 +25,7 @@ from tests.agent.gossiping_fleet import (
     matching,
     member,
     publish,
+    publisher_at,
     push,
     serving,
     until,
@@ -196,7 +197,7 @@ class Publisher:
 
     def __init__(self, process: Process, folder: Path, has_tracker: bool) -> None:
         self._process, self._folder, self._has_tracker = process, folder, has_tracker
-        self.client = process.clients.at(Address(*process.address))
+        self.client = publisher_at(process)
 
     @asynccontextmanager
     async def node(self, name: str, *patterns: str, **settings: Any) -> AsyncIterator[Process]:

@@ -25,7 +25,7 @@ def token(name: str, age: float, life: float, role: TokenRole = "publish", **mor
     made_s = NOW_S - age * DAY_S
     ends_s = made_s + life * DAY_S if life else 0.0
     return Record(
-        id="0" * 16, role=role, verifier=b"", made_s=made_s, name=name, expires_s=ends_s, **more
+        id="1" * 16, role=role, verifier=b"", made_s=made_s, name=name, expires_s=ends_s, **more
     )
 
 

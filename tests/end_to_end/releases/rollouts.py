@@ -39,8 +39,9 @@ def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path) -> Iterator[Fleet]:
-    with Fleet(tmp_path) as fleet:
+def fleet(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Fleet]:
+    """For a case with "no tracker" it has a key, so that its nodes can sign without an issuer."""
+    with Fleet(tmp_path, with_key="no tracker" in request.node.name) as fleet:
         yield fleet
 
 

@@ -1,9 +1,11 @@
 """The history of a NAME in a fleet: where rollbacks lead, and who may save it."""
 
+import time
 from pathlib import Path
 
 import pytest
 
+from strew.agent.trust.trusting import LOOK_EVERY_S
 from tests.end_to_end.releases.rollouts import (
     GOOD,
     SIDE_BY_SIDE,
@@ -108,7 +110,7 @@ def test_the_history_says_who_changed_what_also_after_a_restart(tmp_path: Path) 
         fleet.start("serve", "--listen", fleet.at).event("listening")
         assert changes(fleet) == expected
         shown = call("show", "app:1", env=fleet.env, cwd=fleet.folder).out
-        assert "UTC by fleet key from 127.0.0.1" in shown
+        assert "UTC by tracker from 127.0.0.1" in shown
         path = str(tmp_path / "input/app.txt")
         assert fleet.run("push", path, "app:strew.history.0").code == 2
 
@@ -138,7 +140,9 @@ def test_the_publisher_signs_the_history_and_a_limited_token_does_not(tmp_path: 
     with Fleet(tmp_path) as fleet:
         key = str(home / "publisher.key")
         public = wait_for(fleet, "key", "new", key)[1]["key"]
+        fleet.result("key", "trust", public, "--data", str(fleet.data))
         machine = fleet.node("one", *SIDE_BY_SIDE, "--trust", public)
+        time.sleep(2 * LOOK_EVERY_S)
         fleet.knows("one")
         signed = ("--sign-with", key)
         assert push(fleet, "1", "1", *signed) == push(fleet, "2", "2", *signed) == 0
@@ -272,3 +276,13 @@ def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
         done = fleet.call("show", "app", "--history", "--at", two.at)
         assert [entry["reference"][-1] for entry in done.final["activations"]] == list("12321")
         assert [change["action"] for change in done.final["changes"]].count("rolled back") == 2
+
+
+@pytest.mark.guard("false success")
+@pytest.mark.parametrize("followed", ["*", "app:*", "*:v1"])
+def test_a_token_with_a_narrow_scope_waits_for_all_machines(tmp_path: Path, followed: str) -> None:
+    with Fleet(tmp_path) as fleet:
+        fleet.node("one", *GOOD, follow=followed)
+        fleet.node("two", follow="app:v*")
+        fleet.knows("one", "two")
+        assert push(fleet, "v1", "bad", "--token", fleet.token("publish", "--scope", "app:v*")) == 8

@@ -27,7 +27,13 @@ from strew.discovery.announce.registry import NODES_MAX
 from strew.discovery.gossip import names as gossip_names
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_active_name, is_pointer
-from strew.security.access.tokens import ENDED_KEPT_S, FLEET_KEY_TOKEN, TOKENS_MAX, Record, quota_used
+from strew.security.access.tokens import (
+    ENDED_KEPT_S,
+    FLEET_KEY_TOKEN,
+    TOKENS_MAX,
+    Record,
+    quota_used,
+)
 from strew.security.trust.signing import RENEWED_BELOW, UNSIGNED, Signatory
 from strew.security.vault import Vault
 from strew.settings.settings import Settings

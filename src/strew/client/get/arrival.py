@@ -20,7 +20,7 @@ from strew.client.get.download_folder import store_folder_for, target_lock
 from strew.client.get.get import getting_unless_recorded
 from strew.client.get.held_versions import HeldVersion
 from strew.client.get.request import Get
-from strew.client.machine.local_nodes import OnDisk, place_at
+from strew.client.local_nodes import OnDisk, place_at
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.versions.finding import find_manifest, outage_of
 from strew.client.versions.records import (

@@ -20,8 +20,8 @@ from strew.client.access import Access
 from strew.client.chunks.rate_limits import RateLimits
 from strew.client.chunks.reader import HOLDERS_FOR_S, IN_FLIGHT_BYTES_MAX, ChunkReader, Holders
 from strew.client.connection import Found
+from strew.client.local_nodes import OnDisk, place_at
 from strew.client.machine.data_folders import is_local
-from strew.client.machine.local_nodes import OnDisk, place_at
 from strew.client.read.tree import Tree
 from strew.client.versions.finding import find_manifest, find_version
 from strew.client.versions.records import downloaded_file

@@ -24,7 +24,7 @@ from strew.client.access import OUTAGE, Access
 from strew.client.connection import Found, require_trusted, resolve_trusted
 from strew.client.deadlines import Deadline, Reached
 from strew.client.fleet import waiting
-from strew.client.machine.local_nodes import nodes_here
+from strew.client.local_nodes import nodes_here
 from strew.client.versions.records import remembered_manifest, remembered_names
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest

@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from strew.api.formats.places import signature_of
-from strew.client.machine.local_nodes import OnDisk
+from strew.client.local_nodes import OnDisk
 from strew.client.machine.state_folder import nearest_folder, short_digest, state_folder
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.content.name_patterns import any_matches
+from strew.content.name_patterns import any_matches, overlap
 from strew.errors import DeniedError
 from strew.limits.bounded import BoundedMap
 from strew.protocol.envelope import decode, is_history, is_name
@@ -224,7 +224,9 @@ class Limit(msgspec.Struct, frozen=True):
                 continue
             if field in _EMPTIED and not (field == "trouble" and value.get("is_refused")):
                 kept[field] = _EMPTIED[field]
-            elif field in ("references", "newer", "follows") and isinstance(content, list):
+            elif field == "follows" and isinstance(content, list):
+                kept[field] = list(filter(self._shares_names_with, content))
+            elif field in ("references", "newer") and isinstance(content, list):
                 kept[field] = list(filter(self._has_text, content))
             elif field != "reference":
                 cut = self._cut(content, has_artifact)
@@ -235,6 +237,10 @@ class Limit(msgspec.Struct, frozen=True):
                 kept[field] = next(filter(self._has_text, value.get("references", ())), "")
         return kept
 
+    def _shares_names_with(self, followed: str) -> bool:
+        """Whether to show a pattern that a machine follows. A push waits only for the machines
+        whose patterns it sees."""
+        return all(any(overlap(own, followed) for own in scope) for scope in self.patterns)
+
     def _has_text(self, text: Any) -> bool:
-        """Check a name. A pattern is shown if it would be readable as a name."""
         return isinstance(text, str) and bool(text) and self.has(text)
