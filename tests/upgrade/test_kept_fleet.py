@@ -45,6 +45,12 @@ COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
+IMAGES = (
+    "sha256:9ce1c11d616b57194473349818acf54fee70fe0b51a5f966978d96f47e4aa3f0",
+    "sha256:a4305662808003ad0c44a598a40f88c88c990a299f1ab936bac3e1ef77aec4d4",
+)
+"""The manifests of the pulled and the prefetched image. Only a registry says what a tag is."""
+
 KEPT_ASIDE = {
     "567ffc8b": {"first/many/settings": "merged/many\n", "1/many/0": "small\n"},
     "4c2d005e": {
@@ -123,8 +129,8 @@ def check_files(fleet: Fleet, expected: dict[str, Any]) -> None:
 def check_mirror(mirror: Machine) -> None:
     """The mirror gives a file, a pulled image and a prefetched one without their source."""
     assert mirror.api.bytes(f"/url/http://{SOURCE}/a.bin") == random.Random(1).randbytes(200_000)
-    for tag in ("pulled", "pushed"):
-        manifest = json.loads(mirror.api.bytes(f"/v2/org/app/manifests/{tag}?ns={SOURCE}"))
+    for image in IMAGES:
+        manifest = json.loads(mirror.api.bytes(f"/v2/org/app/manifests/{image}?ns={SOURCE}"))
         for part in (manifest["config"], *manifest["layers"]):
             blob = mirror.api.bytes(f"/v2/org/app/blobs/{part['digest']}?ns={SOURCE}")
             assert digest(blob) == part["digest"]
@@ -145,11 +151,9 @@ def table(seed: int, version: int) -> bytes:
     return "".join(marked).encode()
 
 
-def check_commands(fleet: Fleet, expected: dict[str, Any]) -> None:
+def check_commands(fleet: Fleet) -> None:
     """What 753d1ef8 stored beyond the release before it is still used."""
-    folder, mirror = fleet.folder, fleet.machines["mirror"]
-    moved = mirror.api.bytes(f"/v2/org/app/manifests/moved?ns={SOURCE}")
-    assert digest(moved) == expected["tags"]["moved"]
+    folder = fleet.folder
     until(lambda: len((folder / "cut.log").read_text().split()) == 2, "the cut command to rerun")
 
     (folder / "table.csv").write_bytes(table(5, 4))
@@ -234,7 +238,7 @@ def test_names_files_commands_tokens_and_images_are_as_before(version: str, tmp_
             check_history(fleet, "rel", expected["history"])
             check_interrupted_download(fleet)
         if version != "255167a6":
-            check_commands(fleet, expected)
+            check_commands(fleet)
         away = fleet.member("away", by=[serve.at], follow="app:*")
         until(lambda: away.shows(tmp_path / "flat/app.bin"), "the node to catch up")
         file = make_file(tmp_path / "source/app.bin", 100_000)
