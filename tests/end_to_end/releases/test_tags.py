@@ -93,7 +93,7 @@ def test_equal_files_go_through_waves_and_leave_a_series_alone(fleet: Fleet) -> 
 @pytest.mark.guard("false success")
 @pytest.mark.parametrize("way", ["tracker", "no tracker", "own key"])
 def test_an_aborted_rollout_begins_again_only_by_force(tmp_path: Path, way: str) -> None:
-    with Fleet(tmp_path) as fleet:
+    with Fleet(tmp_path, with_key=True) as fleet:
         trust = ("--trust", fleet.result("key", "new", "ci.key")["key"]) if way == "own key" else ()
         node(fleet, "canary", "releases", "--label", "wave=canary", *trust)
         other = node(fleet, "other", "releases", *trust)

@@ -266,7 +266,7 @@ class NodeClient(Connection):
         self, name: str, *, held: bool = False, deciding: bool = False
     ) -> HistoryReport:
         """The history of a NAME. Only with `held` are versions without a tag looked for among the
-        stored artifacts. Raises DeniedError for a token that is limited to some tags, and
+        stored artifacts. Raises DeniedError for a read token that is limited to some tags, and
         CutOffError for a caller that is `deciding` at a tracker that is cut off."""
         flags = [f"{flag}=1" for flag, is_set in ((HELD, held), (DECIDING, deciding)) if is_set]
         query = f"?{'&'.join(flags)}" if flags else ""

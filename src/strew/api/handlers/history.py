@@ -129,7 +129,7 @@ class HistoryHandlers:
 
     async def _history(self, request: web.Request) -> web.Response:
         name = name_of(reference_of(request))
-        if (limit := limit_of_caller()) is not None:
+        if (limit := limit_of_caller()) is not None and not limit.publishes:
             limit.check("history", None, f"{name}:*")  # it tells of all tags
         nodes: Iterable[NodeReport] = ()
         stored: list[str] = []

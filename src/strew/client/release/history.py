@@ -100,7 +100,7 @@ async def _caught_up(
 
 
 async def read_changes(client: NodeClient, name: str) -> tuple[NameChange, ...]:
-    """Who has changed a NAME, the oldest change first. A token for some of its tags learns
+    """Who has changed a NAME, the oldest change first. A read token for some of its tags learns
     nothing. Raises UnavailableError."""
     try:
         return await client.changes(name)

@@ -23,7 +23,7 @@ from strew.limits.bounded import BoundedMap
 from strew.protocol.envelope import decode, is_history, is_name
 from strew.protocol.history import SavedHistory
 from strew.protocol.name_index import NameIndex
-from strew.protocol.releases import CURRENT
+from strew.protocol.releases import CURRENT, is_pointer
 
 KNOWN_S = 6 * 3600.0
 """How long a caller may go on with an artifact that has no name in its scope. Lower: a slow upload
@@ -121,7 +121,16 @@ class Limit(msgspec.Struct, frozen=True):
         """Whether one of an artifact's names is readable, or the one that it is about to get."""
         records = self.names().of_artifact(artifact)
         is_named = any(self.has(record.reference) for record in records)
-        return is_named or self._has_text(self.upcoming(artifact))
+        upcoming = self.upcoming(artifact)
+        return is_named or (bool(upcoming) and self.has(upcoming))
+
+    def sees(self, reference: str) -> bool:
+        """Whether the record of a reference is shown. A publisher of some tags of a NAME also sees
+        its pointers and its history, as these decide what a push does, but not their files."""
+        if self.has(reference):
+            return True
+        is_state = self.publishes and (is_pointer(reference) or is_history(reference))
+        return is_state and self._shares_names_with(f"{reference.partition(':')[0]}:*")
 
     def has_artifact(self, artifact: str) -> bool:
         """Whether an artifact is readable."""
@@ -142,7 +151,7 @@ class Limit(msgspec.Struct, frozen=True):
         rule = RULES.get(op)
         if rule is None:
             raise DeniedError(f"{self} does not allow {op}")
-        if rule.subject == "name" and reference is not None and not self.has(reference):
+        if rule.subject == "name" and reference is not None and not self.sees(reference):
             raise self._denied(reference)
         if rule.subject == "id" and artifact is not None:
             self.check_artifact(artifact)
@@ -243,4 +252,4 @@ class Limit(msgspec.Struct, frozen=True):
         return all(any(overlap(own, followed) for own in scope) for scope in self.patterns)
 
     def _has_text(self, text: Any) -> bool:
-        return isinstance(text, str) and bool(text) and self.has(text)
+        return isinstance(text, str) and bool(text) and self.sees(text)
