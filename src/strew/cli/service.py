@@ -163,7 +163,13 @@ async def stop_or_failure(
         await agent.keeper.look()
         if is_restarting():
             return await stopped
-        raise agent.keeper.obstacle() or refused.result()
+        protection = agent.protection
+        is_by_token = protection.key and not (protection.key_counts or protection.hand_made)
+        if (obstacle := agent.keeper.obstacle()) or not is_by_token:
+            raise obstacle or refused.result()
+        await asyncio.wait((stopped, broken), return_when=asyncio.FIRST_COMPLETED)
+        if stopped.done():
+            return stopped.result()
     raise StrewError(
         f"this process stops: its task {broken.result()!r} keeps failing",
         hint="the log has the reason; start it again",
