@@ -138,6 +138,8 @@ def test_without_a_tracker(upgrade: Upgrade) -> None:
     early, late = upgrade.node("early", seed), upgrade.node("late", seed)
     upgrade.fleet.all_know()
     upgrade.begin(early, (seed, early, late))
+    # until then, the last release takes a denial for a wrong key at its first start, and exits
+    until((late.data / "names.json").exists, "the node to save its names")
     before = belongings(late)
     upgraded(early)
     until(lambda: MISMATCH.search(readiness(early)), "the node to say why it is not ready")
