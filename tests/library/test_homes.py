@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 import strew
-from strew.client import local_nodes, state_folder
+from strew.client import local_nodes
 from strew.client.get import download_folder
+from strew.client.machine import state_folder
 from strew.client.versions import records as downloads
 from strew.content.digest import artifact_id_of
 from strew.content.reference import Address
