@@ -1,5 +1,6 @@
 """`strew verify`: compares installed files with the manifest, and repairs them."""
 
+import asyncio
 import math
 import os
 from collections.abc import Sequence
@@ -70,6 +71,9 @@ from strew.store.merge.target_paths import TargetPaths
 from strew.store.target.mark import MarkedArtifact, followed
 from strew.tasks import in_thread
 
+OTHER_REPAIR_S = 30.0
+"""How long a repair waits for a node that has begun to restore the same files."""
+
 app = command_app(
     "verify",
     "Check the content, modes and links of installed files against their manifest.\n\n"
@@ -137,6 +141,7 @@ async def verify(
             try:
                 facts |= await _repair(found, subject, occupant, out)
             except InputChangedError:  # a node that is asked for a lost chunk restores it itself
+                await _wait_for_other_repair(subject.path)
                 if await in_thread(inspect, subject.manifest, subject.path):
                     raise
                 out.line("repaired: another process has restored the files")
@@ -291,6 +296,16 @@ def _is_there(path: Path) -> bool:
         return os.path.lexists(path)
     except ValueError:
         raise UsageError(f"{str(path)!r} is not a path") from None
+
+
+async def _wait_for_other_repair(path: Path) -> None:
+    """Wait until a node has restored a copy, unless that takes long or was interrupted."""
+    from strew.store.target.repair import is_under_repair
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(OTHER_REPAIR_S):
+            while await in_thread(is_under_repair, str(path)):
+                await asyncio.sleep(0.05)
 
 
 async def _repair(

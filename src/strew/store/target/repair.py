@@ -252,6 +252,12 @@ def _amend_mark(copy: LocalCopy, created: dict[str, int]) -> None:
         mark.write(folder_fd, name, name)
 
 
+def is_under_repair(root: str) -> bool:
+    """Whether a repair of the copy at a path has begun, and has not ended."""
+    mark = mark_at(root)
+    return mark is not None and mark.record.changed_ns == str(_TIME_NS_MAX)
+
+
 def _is_locked(root: str) -> bool:
     try:
         with excluded(root, 0.0):
