@@ -82,8 +82,9 @@ class Machine:
     def run(self, *words: str) -> Done:
         """Run a program as the user."""
         command = [*self.as_user(), *words]
+        within_s = 2 * PATIENCE_S  # a copy that builds a bundle takes a minute beside other tests
         done = subprocess.run(
-            command, cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE_S
+            command, cwd=self.folder, capture_output=True, text=True, timeout=within_s
         )
         return Done(done.returncode, done.stdout, done.stderr)
 
