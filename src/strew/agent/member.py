@@ -145,7 +145,7 @@ class MemberProcess(OriginProcess, ABC):
             self.clients,
             self._vault,
             custody,
-            self.keeper.look,
+            self.keeper,
         )
         self._evict_certificate = CertificateEviction(
             core.peer,

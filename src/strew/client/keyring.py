@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
     from strew.security.trust.anchors import PublicKey
 
-REUSED_S = 30.0
+REUSED_S = 5.0
 """How long commands use the certificate of a token without asking for a new one. It must be less
 than the time for which a replaced authority counts (strew.agent.trust.keeper.OVERLAP_S)."""
 

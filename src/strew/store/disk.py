@@ -1102,6 +1102,12 @@ def _as_folder_errors(folder: Path) -> Iterator[None]:
     try:
         yield
     except PermissionError as error:
+        path = Path(error.filename if isinstance(error.filename, str) else folder)
+        if path.is_absolute() and not (path.is_relative_to(folder) or folder.is_relative_to(path)):
+            raise DiskError(
+                f"data folder {str(folder)!r} has a version at {str(path)!r}: {error.strerror}",
+                hint="give this user access to that place, or choose another --data folder",
+            ) from None
         message = f"cannot use data folder {str(folder)!r}: {error.strerror}"
         raise DiskError(message, hint=remedy_for(folder)) from None
     except OSError as error:

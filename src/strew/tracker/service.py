@@ -208,6 +208,8 @@ class Tracker:
         self.observer = Observer(self.fleet, self.feed, clock, on_change=self._note_change)
         self.takes_over = False
         """Whether names that were published at other members are kept here too."""
+        self.has_lost = False
+        """Whether the fleet has a name that this tracker has signed and no longer knows."""
         self.own_holdings: Callable[[], tuple[Holding, ...]] = tuple
         """Gives the holdings that the node in this process leaves out of its announces."""
         self.on_renewal: Callable[[Publication], None] = lambda record: None
@@ -706,6 +708,8 @@ class Tracker:
         for record in self._new_by_gossip():
             known = self.state.publication(record.reference)
             is_known = known is not None and known.version >= record.version
+            if not (is_known or is_withdrawn(record)) and self._is_own(record):
+                self.has_lost = True
             is_needless = known is None if is_withdrawn(record) else not self.takes_over
             # with the signature of this tracker, the record of any member would end a token
             if is_known or is_needless or subject_in(Revocation, record.reference):

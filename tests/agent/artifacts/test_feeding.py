@@ -38,7 +38,7 @@ from tests.agent.artifacts.feeding import (
     nodes,
     peer,
 )
-from tests.agent.gossiping_fleet import content, serving, until, write
+from tests.agent.gossiping_fleet import content, publisher_at, serving, until, write
 from tests.agent.install.uploads import follower, hidden, pushed
 
 
@@ -95,7 +95,7 @@ async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the
     ):
         before = await pushed(origin, old, str(name))
         await until(lambda: node.swarms.traffic(before.artifact) and not node.artifacts.running)
-        client = node.clients.at(Address(*origin.address))
+        client = publisher_at(origin)
         earlier = origin.store.manifest(before.artifact)
         async with origin.feeds.begin(ROOT, cached=False, earlier=earlier) as feed:
             filling = asyncio.ensure_future(feed.fill(source.read))
@@ -140,7 +140,7 @@ async def test_followers_keep_what_a_reading_has_brought_for_the_next_one(
         serving(tmp_path / "origin") as origin,
         follower(tmp_path / "node", origin, layout=layout) as node,
     ):
-        client = node.clients.at(Address(*origin.address))
+        client = publisher_at(origin)
         async with origin.feeds.begin(ROOT, cached=False) as first:
             filling = asyncio.ensure_future(first.fill(most))
             await client.give_notice(name, NoticeRequest(first.manifest.id))
@@ -180,7 +180,7 @@ async def test_a_second_reading_for_a_name_replaces_the_first_at_followers(tmp_p
         follower(tmp_path / "node", origin) as node,
         AsyncExitStack() as readings,
     ):
-        client = node.clients.at(Address(*origin.address))
+        client = publisher_at(origin)
         for age_s in (10, 0):
             feed = await readings.enter_async_context(origin.feeds.begin(ROOT, cached=False))
             readings.callback(asyncio.ensure_future(feed.fill(little)).cancel)

@@ -15,6 +15,7 @@ from strew.errors import NoRoomError, NotFoundError
 from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.artifacts.http_reading import DATA, chunk, fetch, url_of
 from tests.agent.gossiping_fleet import push, serving, until, write
+from tests.support.keyrings import keyring_of
 
 pytestmark = pytest.mark.virtual
 
@@ -86,7 +87,7 @@ async def test_a_finished_response_does_not_delay_a_removal(tmp_path):
 async def test_a_client_that_stops_reading_loses_its_hold(tmp_path):
     async with serving(tmp_path / "serve") as origin, aiohttp.ClientSession() as session:
         old = await first_version(origin, tmp_path, data=random.Random(2).randbytes(16 << 20))
-        async with session.get(url_of(origin, old)):
+        async with session.get(url_of(origin, old), ssl=keyring_of().client):
             await origin.tracker.withdraw("app:1")
             await asyncio.sleep(PART_WITHIN_S + IDLE_S - 1)
             assert origin.store.find(old)

@@ -74,10 +74,8 @@ def test_a_lock_ends_the_key_and_keeps_its_machines(virtual: World, first: str) 
     assert "strew lock" in issuer.printed("evict", "a", code=9)
     away.stop()
     assert issuer.result("lock")["state"] == "locked"
-    for target in (issuer, one):
-        time.sleep(5)
-        assert stranger.push(1, at(target)).code == 6
-    time.sleep(OVERLAP_S + 10)
+    for target in (one, issuer):
+        assert stranger.run("ls", at(target)).code == stranger.push(1, at(target)).code == 6
     for host in (issuer, one):
         host.stop()
         host.start()
@@ -99,12 +97,20 @@ def test_a_lock_ends_the_key_and_keeps_its_machines(virtual: World, first: str) 
 
 
 @pytest.mark.guard("The fleet key is not enough")
+def test_the_key_stops_publishing_before_it_stops_reading(virtual: World) -> None:
+    tracker, one, _ = started(virtual, "serve")
+    stranger, lock = with_key(virtual, "stranger"), tracker.spawn("lock")
+    time.sleep(OVERLAP_S / 2)
+    assert [stranger.push(1, at(target)).code for target in (tracker, one)] == [6, 6]
+    assert lock.is_alive and lock.wait(60) == 0
+
+
+@pytest.mark.guard("The fleet key is not enough")
 def test_what_the_key_signs_after_a_lock_is_refused(virtual: World) -> None:
     """The node that is off still believes in the key, and hands in its version afterwards."""
     tracker, one, behind = started(virtual, "serve")
     behind.stop()
     tracker.result("lock")
-    time.sleep(OVERLAP_S + 10)
     tracker.stop()
     behind.start()
     assert behind.push(1, at(behind)).code == 0
@@ -124,7 +130,6 @@ def test_what_only_the_key_has_signed_outlasts_a_lock(virtual: World, first: str
     time.sleep(5)
     installed = (other.into / "secret-file").stat().st_ino
     issuer.result("lock")
-    time.sleep(OVERLAP_S + 10)
     for host in (issuer, other):
         host.stop()
         host.start()
@@ -137,11 +142,12 @@ def test_what_only_the_key_has_signed_outlasts_a_lock(virtual: World, first: str
 
 @pytest.mark.parametrize("pusher", ["operator", "token"])
 def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
+    """The push takes longer than its certificate counts."""
     tracker, one, other = started(virtual, "serve")
     builder = Host(virtual, "builder", STREW_TOKEN=tracker.token("publish"))
     host = tracker if pusher == "operator" else builder
     with ThreadPoolExecutor() as pool:
-        pushed = pool.submit(host.push, 1, "--rate-up=250kB", size=2_000_000, STREW_FLEET_KEY="")
+        pushed = pool.submit(host.push, 1, "--rate-up=50kB", size=2_000_000, STREW_FLEET_KEY="")
         time.sleep(3)
         assert not pushed.done() and tracker.result("lock")["state"] == "locked"
         assert pushed.result().code == 0, pushed.result().final
@@ -258,7 +264,6 @@ def test_trackers_with_the_key_are_one_fleet_also_after_a_lock(virtual: World, l
     time.sleep(5)
     assert listed(first) == listed(second) == {"first", "second", "a"}
     trackers[locker].result("lock")
-    time.sleep(OVERLAP_S + 10)
     assert HeldCertificate(first.data).authority == HeldCertificate(second.data).authority
     for tag, tracker in enumerate(trackers, 1):
         assert tracker.push(tag).code == 0

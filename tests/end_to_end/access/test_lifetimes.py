@@ -89,6 +89,7 @@ def test_signatures_renew_themselves_after_the_first_tracker_has_died(world: Wor
 def test_tokens_and_their_uses_are_announced_and_a_scope_hides_their_names(world: World) -> None:
     first = Host(world, "first").start("serve")
     ci = first.token("publish", "--name=secret-ci")
+    assert "secret-ci" not in text_of(first, "status"), "it is new"
     first.token("publish", "--name=job", "--for=1d")
     image = first.token("join", "--name=secret-image", "--uses=2", "--for=90d")
     everything, narrow = (first.token("read", f"--scope={scope}") for scope in ("*", "app:*"))

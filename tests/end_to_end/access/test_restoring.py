@@ -10,7 +10,9 @@ from strew.security.access.tokens import id_of
 from strew.security.certificates.holding import HeldCertificate
 from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, skip, start_fleet, states
 from tests.end_to_end.access.enrolling import computers as computers
+from tests.end_to_end.access.hosts import joined
 from tests.support.keyrings import KEY
+from tests.support.virtual_hosts import Host
 from tests.virtual.machines import Site
 from tests.virtual.world import World
 
@@ -216,3 +218,21 @@ def test_a_name_that_does_not_fit_the_history_is_refused(computers: list[Compute
     for name in ("two words", "a,b", "x" * 33):
         said = computers[0].admin("token", "new", "--role=read", f"--name={name}", code=2)
         assert "at most 32" in said
+
+
+@pytest.mark.slow
+def test_a_restored_tracker_gets_its_later_versions_back(virtual: World) -> None:
+    """The node keeps only one version, so the next push would delete the last copy."""
+    tracker = Host(virtual, "first").start("serve")
+    one = joined(tracker, "a")
+    tracker.stop()
+    shutil.copytree(tracker.data, backup := tracker.home / "backup")
+    assert tracker.start().push(1, "--wait", "--expect=1").code == 0
+    tracker.stop()
+    shutil.rmtree(tracker.data)
+    backup.rename(tracker.data)
+    tracker.start()
+    time.sleep(45)
+    one.stop()
+    tracker.result("get", "secret-app:1", "-o", "copy")
+    assert (tracker.home / "copy").read_bytes() == (one.into / "secret-file").read_bytes()

@@ -1,6 +1,7 @@
 """Files of a data folder are for the user whose process runs there, whoever made them."""
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -120,3 +121,23 @@ def test_another_user_than_before_hears_what_to_do(folder: Path) -> None:
     assert as_user(OTHER, lambda: refused(f"run this as {OWNER} or as root")) == 0
     os.chown(folder / "held", 0, 0)
     assert as_user(OWNER, lambda: refused(f"sudo chown -R {OWNER} {folder}")) == 0
+
+
+@ROOT_ONLY
+def test_a_version_that_its_user_can_no_longer_reach_is_named(folder: Path) -> None:
+    os.chown(folder, OWNER, OWNER)
+    data, home = folder / "data", folder / "home"
+
+    def publish() -> None:
+        home.mkdir(mode=0o700)
+        (home / "file").write_text("content")
+        with closing(DiskStore(data)) as store:
+            store.ingest(home / "file")
+
+    def refused() -> None:
+        with pytest.raises(DiskError, match=f"has a version at '{home}/file': Permission denied"):
+            DiskStore(data)
+
+    assert as_user(OWNER, publish) == 0
+    os.chown(home, OTHER, OTHER)
+    assert as_user(OWNER, refused) == 0

@@ -180,8 +180,9 @@ class Lifetimes(Collector):
         ]
         ends.sort(key=lambda end: end[2])
         uses = (Quota("uses", t.joined, t.uses, name) for name, t in tokens if t.uses > 1)
+        young = {("token", n, t.expires_s) for n, t in unused if t.made_s + t.expires_s > 2 * now_s}
         return LifetimesReport(
-            tuple(Expiry(what, name, round(end_s - now_s, 3)) for what, name, end_s in ends),
+            tuple(Expiry(*end[:2], round(end[2] - now_s, 3), end in young) for end in ends),
             (
                 *self._quotas(records, now_s),
                 *heapq.nlargest(NAMES_MAX, uses, key=lambda quota: quota.ratio),

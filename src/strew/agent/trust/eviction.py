@@ -127,7 +127,9 @@ class CertificateEviction:
         tracker's own admin token always ends, and leaves the tokens that were made with it."""
         vault = self._vault
         if holder is not None:
-            ids = holder.token, holder.has, *self._of_fleet_key(holder.at_ms / 1000)
+            ids = [holder.token, holder.has, *self._of_fleet_key(holder.at_ms / 1000)]
+            if holder.token == FLEET_KEY_TOKEN:  # any of these may have given it that key
+                ids += (r.id for r in vault.records() if not r.pinned and (r.joined or r.used_s))
             held = filter(None, map(vault.record, dict.fromkeys(ids)))
             live = [r for r in held if r.role == "join" and r.state(vault.now()) == "live"]
             kept = [record for record in live if request.alone or record.ephemeral]

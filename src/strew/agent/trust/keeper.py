@@ -51,10 +51,10 @@ a tracker that has just started does little else."""
 REMIND_EVERY_S = 3600.0
 """How often a lasting problem is logged."""
 
-OVERLAP_S = 60.0
+OVERLAP_S = 10.0
 """A process accepts the certificates of a replaced authority for this long after it has changed to
 the successor, and longer in a large fleet. Lower: machines that are slow to renew are refused for a
-moment; higher: a thief of the old authority stays in for longer."""
+moment; higher: a thief of the old authority stays in for longer, and `strew lock` takes longer."""
 
 _log = Logger(__name__)
 
@@ -145,6 +145,13 @@ class IdentityKeeper:
             error.hint if error is not None else "",
             obstacle is None,
         )
+
+    def overlap_left_s(self) -> float:
+        """The time until no connected machine accepts the authority that this issuer has replaced.
+        Machines change within the spread and two looks, and end their overlap at a look."""
+        if self._retired is None:
+            return 0.0
+        return self._retired[1] - clocks.monotonic_s() + self._spread_s() + 3 * LOOK_EVERY_S
 
     def obstacle(self) -> StrewError | None:
         """Why the process cannot take part in its fleet now; None if it can."""

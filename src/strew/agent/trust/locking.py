@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -12,6 +12,7 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.trust.admitted import admitted_by
+from strew.agent.trust.keeper import IdentityKeeper
 from strew.agent.trust.protection import Protection
 from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
@@ -32,8 +33,7 @@ if TYPE_CHECKING:
 
 
 class Locking:
-    """Implements strew.api.handlers.state.States for the process with the id `peer`. `present`
-    returns when that shows a certificate of the present authority."""
+    """Implements strew.api.handlers.state.States for the process with the id `peer`."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Locking:
         clients: Clients,
         vault: Vault,
         custody: Custody | None,
-        present: Callable[[], Awaitable[None]],
+        keeper: IdentityKeeper,
     ) -> None:
         self._peer = peer
         self._protection = protection
@@ -57,11 +57,13 @@ class Locking:
         self._clients = clients
         self._vault = vault
         self._custody = custody
-        self._present = present
+        self._keeper = keeper
 
     def report(self) -> StateReport:
         """Whether a fleet key counts."""
-        return StateReport(key_counts=self._protection.key_counts)
+        return StateReport(
+            key_counts=self._protection.key_counts, overlap_s=self._keeper.overlap_left_s()
+        )
 
     def authority(self) -> bytes:
         """The certificates by which a client can verify this process, in PEM."""
@@ -95,7 +97,7 @@ class Locking:
                 if self._vault.record(FLEET_KEY_TOKEN) is not None:
                     await in_thread(self._vault.revoke, FLEET_KEY_TOKEN)
             await custody.replace()
-            await self._present()
+            await self._keeper.look()
             try:  # the caller may copy tls/ca.pem at once
                 await in_thread(custody.holding.save)
             except DiskError as error:

@@ -31,11 +31,13 @@ HAND_MADE: Final = "hand-made"
 
 class Expiry(msgspec.Struct, frozen=True):
     """A `certificate`, `authority`, `token` or `signature` that ends in `left_s` seconds, or has
-    ended if that is negative. `name` is that of the token or the version."""
+    ended if that is negative. `name` is that of the token or the version. A token `is_young` in the
+    first half of its life."""
 
     what: str
     name: str
     left_s: float
+    is_young: bool = False
 
     @property
     def needs_person(self) -> bool:
@@ -74,7 +76,8 @@ class LifetimesReport(msgspec.Struct, frozen=True):
 
     def ending(self) -> list[Expiry]:
         """What a person has to renew within SHOWN_S."""
-        return [end for end in self.expiries if end.needs_person and end.left_s < SHOWN_S]
+        due = (end for end in self.expiries if end.left_s < (SOON_S if end.is_young else SHOWN_S))
+        return [end for end in due if end.needs_person]
 
     def nearly_spent(self) -> list[Quota]:
         """The quotas that are near their limit."""

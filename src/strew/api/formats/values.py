@@ -753,6 +753,8 @@ class StateReport(msgspec.Struct, frozen=True, kw_only=True):
     lifetimes: LifetimesReport | None = None
     is_replaced: bool = False
     """Whether the request has replaced the authority."""
+    overlap_s: float = 0.0
+    """For how long connected machines still accept the certificates of a replaced authority."""
 
 
 class IssuersReport(msgspec.Struct, frozen=True):

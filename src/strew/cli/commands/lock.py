@@ -1,5 +1,6 @@
 """`strew lock`: ends the fleet key, or replaces the authority."""
 
+import asyncio
 from typing import Annotated
 
 import msgspec
@@ -46,6 +47,9 @@ async def lock(
         out.event("shut-out", what=each.kind, name=each.name, host=each.host, reason=each.reason)
         at = f" at {each.host}" if each.host else ""
         out.line(one_line(f"{each.kind} {each.name}{at} {each.reason}"))
+    if report.overlap_s > 0 and not dry_run and (force or not report.shut_out):
+        out.note(f"waiting {report.overlap_s:.0f} s while the machines change their certificates")
+        await asyncio.sleep(report.overlap_s)
     if report.is_replaced:
         _tell_of_replacement(out, is_asked=new_authority)
     elif not (new_authority or report.key_counts):
@@ -65,10 +69,9 @@ async def lock(
 
 def _tell_of_replacement(out: Output, *, is_asked: bool) -> None:
     if is_asked:
-        out.line("the fleet has a new authority; certificates of the old one expire in a minute")
+        out.line("the fleet has a new authority, and refuses the certificates of the old one")
     else:
         out.line("the fleet is locked: the fleet key no longer counts")
-        out.note("its holders can still read for a minute, while the machines change certificates")
         out.note("to add a machine: strew token new --role join")
     out.note("machines that are off follow at their next start, and tokens stay valid")
     out.note("make a new backup of the tracker: an earlier one has the old authority")

@@ -195,11 +195,13 @@ async def _run(
 
 
 async def _keep_copies(agent: TrackerProcess, is_one_of_several: bool) -> None:
-    """Keep what is published at other trackers, from the moment that the fleet has one."""
-    while not (is_one_of_several or issuers_in(agent.names, agent.identity.node)):
+    """Keep what is published at other trackers, from the moment that the fleet has one. A tracker
+    that is restored from a backup gets its own later versions back in the same way."""
+    names, tracker = agent.names, agent.tracker
+    while not (is_one_of_several or tracker.has_lost or issuers_in(names, agent.identity.node)):
         await next_beat(FELLOWS_EVERY_S)
-    agent.tracker.takes_over = True
-    await TrackerCopies(agent.names, agent.store, agent.artifacts, agent.retention).run()
+    tracker.takes_over = True
+    await TrackerCopies(names, agent.store, agent.artifacts, agent.retention).run()
 
 
 def others_to_join(settings: Settings) -> tuple[Address, ...]:
