@@ -58,7 +58,6 @@ from strew.errors import (
     StrewError,
     UsageError,
 )
-from strew.fleet_key import FleetKey
 from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
 from strew.net.links.handshake import Handshake
 from strew.packing import records
@@ -72,6 +71,7 @@ from strew.security.certificates.identity import Certified
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import certified_by, certified_by_der
 from strew.security.credentials import Credentials
+from strew.security.fleet_key import FleetKey
 from strew.security.trust import dsse
 from strew.security.trust.anchors import PublicKey, parse_anchor
 from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem

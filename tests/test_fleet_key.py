@@ -3,7 +3,7 @@
 import pytest
 
 from strew.errors import ConfigurationError
-from strew.fleet_key import FleetKey, bearer_of
+from strew.security.fleet_key import FleetKey, bearer_of
 
 KEY = FleetKey(bytes(range(32)))
 OTHER = FleetKey(bytes(32))

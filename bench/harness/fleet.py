@@ -16,11 +16,11 @@ from strew.api.client.client import NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name
-from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.identity import NODE_HOST, Certified, Enrolment
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
 from strew_experiments.demo.fleet import keyring_of
 
 KEY = FleetKey(bytes(range(32)))

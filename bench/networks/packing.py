@@ -20,7 +20,7 @@ from pathlib import Path
 
 from bench.harness.figures import MIB, Figure, table
 from bench.harness.scratch import change
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.settings.quantity import parse_rate
 from strew.store.ingest.scanning import scan
 from strew_experiments.lab.config import LabConfig

@@ -21,9 +21,6 @@ from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
 from strew.agent.process import Process
 from strew.agent.roles.node import open_node
 from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
-from strew.agent.trust.custody import Custody
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import open_trusting
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
@@ -36,6 +33,9 @@ from strew.node.pending import Remembered
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.security.certificates.holders import CertificateHolders
+from strew.security.issuers.custody import Custody
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import open_trusting
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 

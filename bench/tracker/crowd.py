@@ -36,8 +36,8 @@ from strew.content.reference import parse_name
 from strew.discovery.announce.announcer import JITTER_RATIO
 from strew.discovery.announce.protocol import Handout, encode
 from strew.errors import StrewError
-from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
+from strew.security.fleet_key import FleetKey
 from strew.settings.quantity import parse_rate, parse_size
 from strew.telemetry.protocol import TelemetryWanted, encode_telemetry
 from strew_experiments.sim.fleet import SimConfig

@@ -1,5 +1,5 @@
-"""The name of the fleet key in the Python API. Its code is in strew.fleet_key."""
+"""The name of the fleet key in the Python API. Its code is in strew.security.fleet_key."""
 
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 
 __all__ = ["FleetKey"]

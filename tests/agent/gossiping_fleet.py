@@ -15,12 +15,12 @@ import msgspec
 
 from strew.agent.process import Process
 from strew.agent.roles.guest import open_guest
-from strew.agent.trust.trusting import open_trusting
 from strew.api.client.client import NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.protocol.publication import Publication
+from strew.security.members.trusting import open_trusting
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from tests.agent.roles import running_node, running_tracker, with_key

@@ -8,14 +8,14 @@ from msgspec import structs
 from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
 from strew.agent.roles.node import open_node
 from strew.agent.roles.tracker import open_tracker_process
-from strew.agent.trust.custody import Custody, own_hosts
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import trusting_of
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.holders import CertificateHolders
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import issue_by_key
+from strew.security.issuers.custody import Custody, own_hosts
 from strew.security.key_files import publisher_key
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import trusting_of
 
 
 def with_key(settings, key):

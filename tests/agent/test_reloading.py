@@ -11,8 +11,8 @@ import pytest
 from msgspec import structs
 
 from strew.agent.process import Process
-from strew.agent.trust.trusting import trusting_of
 from strew.errors import ConfigurationError
+from strew.security.members.trusting import trusting_of
 from strew.security.trust.anchors import Anchor
 from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from strew.content.manifest import Manifest
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from tests.support.keyrings import keyring_of
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Running, until

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable, Iterator
 
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
 from strew.protocol_number import HEADER, OWN
+from strew.security.fleet_key import FleetKey
 from tests.support.keyrings import keyring_of
 
 ROOM_S = 20.0

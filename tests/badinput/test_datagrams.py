@@ -16,10 +16,10 @@ import pytest
 
 from strew.discovery.dht import bencode
 from strew.discovery.gossip.protocol import Entries, Member, MemberState, Ping, Tidings, encode
-from strew.fleet_key import FleetKey
 from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
+from strew.security.fleet_key import FleetKey
 from tests.badinput.daemons import Daemons, running_daemons
 from tests.support.processes import until
 

@@ -17,9 +17,9 @@ from aiohttp import web
 from strew.api.server.server import tell_protocol
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Handout, Peer, decode_announce, encode
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.peers import FAILURES_MAX, RETRY
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import open_bench

@@ -13,7 +13,6 @@ from typing import IO
 
 import pytest
 
-from strew.fleet_key import FleetKey
 from strew.net.links import handshaking
 from strew.net.links.peer import PeerLink
 from strew.net.payload.payload_loops import Threads
@@ -25,6 +24,7 @@ from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.certificates.credentials import TlsCredentials
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
 from tests.security.certificates.issued import Issuer
 from tests.support.keyrings import KEY, keyring_of
 

@@ -32,8 +32,8 @@ from strew import aio, errors
 from strew.cli import main
 from strew.cli.call import root_app
 from strew.fleet import FleetKey
-from strew.fleet_key import Role
 from strew.security.access.routes import ROUTES
+from strew.security.fleet_key import Role
 from strew.settings.keys import IGNORED, KEYS
 from strew.settings.setting import Setting, variable_for
 from tests.support.processes import Running, call, environment, until

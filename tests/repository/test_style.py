@@ -14,7 +14,7 @@ SOURCE = ROOT / "src" / "strew"
 
 CORES = (
     "errors.py",
-    "fleet_key.py",
+    "security/fleet_key.py",
     "limits",
     "content",
     "protocol",

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from strew.errors import DeniedError, DiskError
-from strew.fleet_key import Role
 from strew.security import vault as vaults
 from strew.security.access import tokens
 from strew.security.access.tokens import Fault, Grant, id_of
+from strew.security.fleet_key import Role
 from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault, read_token
 
 

@@ -45,7 +45,7 @@ IMPORTED_LATER = (
     "cryptography.x509",
     "encodings.idna",
     "pyfastcdc",
-    "strew.agent.trust.enrolment",
+    "strew.security.members.enrolment",
     "strew.api.client.enrolling",
     "strew.cli.parser",
     "strew.cli.receiving",

@@ -9,11 +9,11 @@ All are members of the fleet of KEY. `Fleet.keyring` makes the same for a fleet 
 
 from functools import cache
 
-from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import LOOPBACK_HOSTS, Authority
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST, Certified, Enrolment
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.pem import TlsBytes
+from strew.security.fleet_key import FleetKey
 from tests.support.processes import virtual_world
 
 KEY = FleetKey(b"k" * 32)

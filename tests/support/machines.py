@@ -28,10 +28,10 @@ from typing import Any, Self
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.security.certificates.authority import AUTHORITY_NAME, Authority
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.own import files_in
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.config import AUTHORITY_FILE
 from strew.store.target.parts import claims_path
 from tests.support.keyrings import keyring_of

@@ -21,9 +21,9 @@ from typing import Any
 
 from strew import clocks
 from strew.errors import StrewError
-from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.files import write_private, write_public
+from strew.security.fleet_key import FleetKey
 from strew.security.key_files import new_signing_key
 from tests.support.keyrings import keyring_of
 from tests.support.virtual_hosts import Host

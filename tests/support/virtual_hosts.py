@@ -9,7 +9,7 @@ import time
 from functools import partial
 from typing import Any, Self
 
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from tests.support.processes import Done
 from tests.virtual.machines import Site
 from tests.virtual.processes import Pipe, Process

@@ -21,11 +21,11 @@ from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
 from strew.discovery.announce.protocol import Announce, Handout, Holding
-from strew.fleet_key import FleetKey
 from strew.net.ports.clients import CLIENTS_TRACKER_MAX, ClientConnections
 from strew.protocol.messages import PeerId
 from strew.security.access.tokens import ID_BYTES, SECRET_BYTES, Tokens
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
 from strew.security.vault import Vault
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.tracker.service import NameKeys, Tracker

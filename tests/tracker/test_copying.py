@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from strew.agent.trust.custody import make_authority
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageError
 from strew.security.access.tokens import Grant
 from strew.security.audit import AuditLog
+from strew.security.issuers.custody import make_authority
 from strew.security.key_files import publisher_key
 from strew.security.trust.anchors import Anchor
 from strew.security.trust_file import TRUST_FILE, TrustFile

@@ -24,7 +24,7 @@ from typing import Any, Self
 
 import pytest
 
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.security.vault import ADMIN_FILE
 from tests.mirrors.web_server import Source
 from tests.support import forks

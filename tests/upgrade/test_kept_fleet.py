@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import FLEET_KEY_TOKEN
+from strew.security.fleet_key import FleetKey
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until
 from tests.support.trees import make_file

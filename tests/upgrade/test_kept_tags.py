@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from tests.support.processes import until
 from tests.upgrade.fleets import adopt_folders, check_history, cp, renew_ctime, unpack_fleet
 from tests.upgrade.kept import DatedFleet

@@ -215,8 +215,11 @@ def test_the_first_node_of_a_fleet_without_a_tracker_becomes_its_issuer(keyless:
     assert keyless.run(first, "rollback", "app", *DEADLINE).code == 0
     all_run("1", *nodes, fresh)
     admin(keyless, first, "evict", saved.at)  # it still has the token that gave it the key
-    assert {each["state"] for each in admin(keyless, first, "token", "ls")["tokens"]
-            if each["role"] == "join"} == {"revoked"}
+    assert {
+        each["state"]
+        for each in admin(keyless, first, "token", "ls")["tokens"]
+        if each["role"] == "join"
+    } == {"revoked"}
 
 
 def test_a_node_without_join_takes_the_place_of_a_lost_first_node(keyless: Upgrade) -> None:

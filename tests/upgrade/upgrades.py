@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from strew import __version__
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from tests.support.machines import Api, Fleet, Machine
 from tests.support.processes import Done, run, until
 from tests.upgrade.released import LAST

@@ -20,11 +20,12 @@ import strew.logs
 from strew.agent import supervision
 from strew.api.client import negotiating
 from strew.api.server import parsing
-from strew.client import access, keyring
+from strew.client import access
 from strew.client.read import reading
 from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
 from strew.net.sockets import paths
+from strew.security.commands import keyring
 from strew.store.cache import spool
 from tests.virtual.machines import Machine
 from tests.virtual.scheduler import Condition, Scheduler, Thread

@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strew.agent.trust.trusting import Trusting
 from strew.api.server.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
 from strew.logs import Logger
@@ -21,6 +20,7 @@ from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
 from strew.security.certificates.keyring import Keyring
+from strew.security.members.trusting import Trusting
 from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
@@ -49,7 +49,7 @@ async def open_guard(
 ) -> AsyncIterator[Guard]:
     """The access control of a long-running process, with the tokens and the audit log in its data
     folder, and in the `database` of a tracker that has one. The first start creates the admin
-    token, or else strew.agent.trust.token_keeping does as soon as it can. A tracker gives the
+    token, or else strew.security.members.token_keeping does as soon as it can. A tracker gives the
     `pins` of its authority."""
     folder = settings.data_folder
     vault, audit = await in_thread(_access_files, folder, database)

@@ -24,15 +24,6 @@ from strew.agent.observe.lifetimes import Lifetimes
 from strew.agent.origin import OriginProcess, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import Membership, OnTransfer
-from strew.agent.trust.admitted import Admitted
-from strew.agent.trust.enrolment import Enrolled
-from strew.agent.trust.eviction import CertificateEviction
-from strew.agent.trust.issuers import RecordKeeper, issuers_in
-from strew.agent.trust.keeper import CertificateSource
-from strew.agent.trust.key_rotation import KeyRotation
-from strew.agent.trust.locking import Locking
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.token_keeping import TokenKeeper
 from strew.api.handlers.issuers import IssuerHandlers
 from strew.api.handlers.joining import JoinHandlers
 from strew.api.handlers.readers import ReaderHandlers
@@ -49,15 +40,24 @@ from strew.protocol.messages import PeerId, Retiring
 from strew.protocol.records import Issuing
 from strew.security.access.node_tokens import ReadTokens, SharedKey
 from strew.security.certificates.identity import term_of
+from strew.security.issuers.admitted import Admitted
+from strew.security.issuers.eviction import CertificateEviction
+from strew.security.issuers.locking import Locking
+from strew.security.members.enrolment import Enrolled
+from strew.security.members.issuers import RecordKeeper, issuers_in
+from strew.security.members.keeper import CertificateSource
+from strew.security.members.key_rotation import KeyRotation
+from strew.security.members.protection import Protection
+from strew.security.members.token_keeping import TokenKeeper
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.trust.custody import Custody
-    from strew.agent.trust.duties import Duties
     from strew.security.certificates.issuing import Issuer
+    from strew.security.issuers.custody import Custody
+    from strew.security.issuers.duties import Duties
 
 HAND_OVER_MAX_S = 15.0
 """Timeout for passing on chunks that only this node has, when it is stopped. Lower: more of them
@@ -167,7 +167,7 @@ class MemberProcess(OriginProcess, ABC):
         tokens.on_denied = self.keeper.ask_soon
         self._duties: Duties | None = None
         if custody is not None:
-            from strew.agent.trust.duties import Duties  # other nodes do without
+            from strew.security.issuers.duties import Duties  # other nodes do without
 
             self._duties = Duties(self, custody, self._record_keeper(), self._evict_certificate)
             custody.on_authority.append(self._on_authority)

@@ -34,9 +34,6 @@ from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.packs.packs import Packs
 from strew.agent.rates import RateKeeper, rates_now
-from strew.agent.trust.keeper import SPREAD_PER_NODE_S, CertificateSource, IdentityKeeper
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import Clients
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
@@ -47,6 +44,9 @@ from strew.net.ports.port import Identity
 from strew.net.sockets.limits import RateBuckets
 from strew.protocol.messages import PeerId
 from strew.security.access.confinement import Confinement
+from strew.security.members.keeper import SPREAD_PER_NODE_S, CertificateSource, IdentityKeeper
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
@@ -183,7 +183,7 @@ class Network:
             saves_in=core.folder,
             confinement=confinement,
             listen=settings.listen,
-            finds_peers=self.gossiping is not None,
+            finds_peers=self.gossiping is not None or bool(trackers),
             fallbacks=fallbacks,
         )
         self.port = port = links.port

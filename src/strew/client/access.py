@@ -19,7 +19,6 @@ from strew.api.client.connection import CONNECT_WITHIN_S, NoAnswerError
 from strew.api.client.negotiating import Negotiator
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
-from strew.client.keyring import tls_for
 from strew.client.local_nodes import nodes_here
 from strew.content.reference import Address, Reference
 from strew.errors import (
@@ -28,10 +27,11 @@ from strew.errors import (
     DeniedError,
     StrewError,
 )
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.security.access.tokens import may_publish
 from strew.security.certificates.keyring import Keyring
+from strew.security.commands.keyring import tls_for
+from strew.security.fleet_key import FleetKey
 from strew.settings.settings import Settings
 
 OUTAGE: Final = (NoAnswerError, DatabaseAwayError)

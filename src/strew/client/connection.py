@@ -26,13 +26,6 @@ from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import FailoverClient, TrackerChoice, no_issuer
 from strew.api.client.negotiating import Negotiator, Unverified
-from strew.client.keyring import (
-    counting_key,
-    folders_of_fleet,
-    is_hand_made,
-    signer_of_folder,
-    tls_for,
-)
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
@@ -40,6 +33,13 @@ from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeniedError, IntegrityError, StrewError, UsageError
 from strew.net.sockets.paths import small_socket
 from strew.protocol.publication import Publication
+from strew.security.commands.keyring import (
+    counting_key,
+    folders_of_fleet,
+    is_hand_made,
+    signer_of_folder,
+    tls_for,
+)
 from strew.security.trust.anchors import Anchor
 from strew.settings.config import Configuration
 from strew.settings.settings import TRACKER_PORT, Settings
@@ -47,8 +47,8 @@ from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.process import Process
-    from strew.agent.trust.trusting import Trusting
     from strew.client.output.listener import Listener
+    from strew.security.members.trusting import Trusting
 
 Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
 """Repeats a greeting until it is answered, or gives up; see strew.client.fleet.patience."""
@@ -81,8 +81,8 @@ async def connected(
     tls: Negotiator | None = None,
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`. Of several the first that answers, and
-    another one if it dies. Its credential is that of strew.client.keyring, unless `tls` has one.
-    Raises ConfigurationError if there is none.
+    another one if it dies. Its credential is that of strew.security.commands.keyring, unless `tls`
+    has one. Raises ConfigurationError if there is none.
 
     A command that `waits` begins only when a tracker has answered."""
     addresses = trackers_of(settings, reference)
@@ -248,8 +248,8 @@ def warn_of_node_certificate(agent: Process, out: Listener) -> None:
 def open_trust(settings: Settings) -> Iterator[Trusting | None]:
     """The trusted publishers of a command, with minimum versions kept in its state folder. None for
     a command that has only a token or a hand-made certificate, and so knows no signing key."""
-    from strew.agent.trust.trusting import open_trusting, trusting_of
     from strew.client.machine.state_folder import state_folder
+    from strew.security.members.trusting import open_trusting, trusting_of
     from strew.security.signed_records import copied_floors, copy_floors
 
     data, state, settings = settings.data, state_folder(settings.data), _with_counting_key(settings)
@@ -270,7 +270,7 @@ def open_trust(settings: Settings) -> Iterator[Trusting | None]:
 
 def display_trust(settings: Settings) -> Trusting:
     """The trusted publishers of a command that only displays signatures. There need be none."""
-    from strew.agent.trust.trusting import trusting_of
+    from strew.security.members.trusting import trusting_of
 
     trusting = trusting_of(_with_counting_key(settings))
     _trust_as_this_machine(trusting, settings)

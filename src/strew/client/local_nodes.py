@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.places import Signature, signature_of, signature_text
-from strew.client.keyring import is_of_another_fleet
 from strew.client.machine import systemd
 from strew.client.machine.data_folders import is_local, listening_processes
 from strew.content.digest import ArtifactId
 from strew.content.reference import LOCALHOST, NODE_PORT, Address
 from strew.errors import StrewError
+from strew.security.commands.keyring import is_of_another_fleet
 from strew.settings.settings import Settings
 
 NODES_MAX = 8

@@ -50,8 +50,8 @@ def own_signatory(settings: Settings) -> Signatory | None:
     """Read the key of --sign-with; None if the process at --at signs."""
     if settings.sign_with is None:
         return None
-    from strew.agent.trust.trusting import signatory_of
     from strew.security.key_files import read_signing_key
+    from strew.security.members.trusting import signatory_of
 
     return signatory_of(settings, read_signing_key(settings.sign_with))
 

@@ -52,9 +52,9 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import BUCKET_SCHEMES, Address
 from strew.errors import IntegrityError, UsageError
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.confinement import Confinement
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.ingest.in_use import SourceInUse

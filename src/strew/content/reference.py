@@ -38,10 +38,10 @@ EVICTED_NAME = "strew.evicted"
 """Records of this name evict a machine; see strew.security.certificates.eviction."""
 
 FLEET_NAME = "strew.fleet"
-"""Records of this name say who issues certificates; see strew.agent.trust.issuers."""
+"""Records of this name say who issues certificates; see strew.security.members.issuers."""
 
 REVOKED_NAME = "strew.revoked"
-"""Records of this name end a token; see strew.agent.trust.revocations."""
+"""Records of this name end a token; see strew.security.issuers.revocations."""
 
 RECORD_NAMES = {
     EVICTED_NAME: "evictions",

@@ -10,7 +10,7 @@ import msgspec
 from strew.client.local_nodes import nodes_here
 from strew.content.selection import Patterns, Selection
 from strew.errors import UsageError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.settings.config import FlagValue, Precedence, load
 from strew.settings.settings import Settings
 

@@ -38,7 +38,6 @@ from strew.errors import (
     ProtocolError,
     UnavailableError,
 )
-from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.migrations.databases import changing, is_ours
@@ -49,6 +48,7 @@ from strew.security.access.tokens import DAY_S, FLEET_KEY_TOKEN, USES_MAX, Recor
 from strew.security.certificates.authority import AUTHORITY_NAME, Authority
 from strew.security.certificates.files import write_private
 from strew.security.certificates.own import has_enrolled
+from strew.security.fleet_key import FleetKey
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.trust.keys import SigningKey, member_key
 from strew.security.trust.policy import Trust

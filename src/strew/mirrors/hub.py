@@ -28,7 +28,6 @@ from strew.errors import (
     ProtocolError,
     UsageError,
 )
-from strew.fleet_key import bearer_of
 from strew.mirrors.serving.forwarding import forward
 from strew.mirrors.serving.sending import response_to
 from strew.mirrors.sources.http.web import ERROR_CODE, REPO_COMMIT, Location
@@ -40,6 +39,7 @@ from strew.mirrors.sources.hub.repositories import (
     Repositories,
     checked_path,
 )
+from strew.security.fleet_key import bearer_of
 
 PATHS_BYTES_MAX = 1 << 20
 

@@ -21,13 +21,23 @@ The certificate of a machine does not expire. Evictions and revocations are sign
 every member keeps, so members need no issuer. Datagrams cannot show a certificate. They are
 encrypted with a *shared key*, which only machines get, and which changes at each eviction.
 
+The rules, and what is stored:
+
 * `access` has the tables of routes and messages, tokens and their scopes, and the join exchange.
 * `credentials` decides what a request's token or certificate allows; `vault` stores tokens.
-* `certificates` has authorities, identities, evictions and TLS contexts.
+* `certificates` has authorities, identities, evictions and TLS contexts; `fleet_key` is the secret
+  of an operator or a ticket.
 * `trust` has signed names. `key_files`, `trust_file` and `signed_records` store their keys and
   minimum versions.
 * `audit` is the audit log.
 
-strew.agent.trust keeps all this current in a running process, and strew.client.keyring finds the
-credential of a command.
+What each party does with them:
+
+* `commands` finds the credential of a command, and gets a starting process its first certificate.
+* `members` keeps the certificate, the trusted keys and the shared key of a running process.
+* `issuers` holds the authority and shares it with other trackers. It evicts, spreads revocations,
+  learns of them after a restored backup, and ends a fleet key.
+
+strew.api.server.gate applies `credentials` to each HTTP request, and strew.api.handlers has the
+routes. strew.migrations.access converts a fleet that had no authority.
 """

@@ -8,7 +8,6 @@ from functools import lru_cache
 from typing import Final
 
 from strew import clocks
-from strew.fleet_key import Role
 from strew.security.access.links import (
     BY_CERTIFICATE,
     BY_TOKEN,
@@ -22,6 +21,7 @@ from strew.security.access.node_tokens import check_at_node
 from strew.security.access.tokens import Fault, Grant, Record, Tokens, is_token
 from strew.security.certificates.identity import Certified, expiry_of
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import Role
 from strew.security.vault import Vault
 
 _READ: Final = frozenset((Role.READ,))

@@ -140,7 +140,7 @@ _encoder = msgspec.json.Encoder()
 
 
 class NameKeys(Protocol):
-    """The keys that names are signed and checked with: strew.agent.trust.trusting."""
+    """The keys that names are signed and checked with: strew.security.members.trusting."""
 
     @property
     def signatory(self) -> Signatory:

@@ -19,7 +19,7 @@ import msgspec
 
 import strew
 from strew.errors import PartialError, StrewError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.tasks import Tasks
 
 LINE_BYTES_MAX = 1 << 20

@@ -21,10 +21,10 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.identity import USER_DIGITS, Certified
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.quantity import exact_rate
 from strew.store.disk import DiskStore
 from strew.tasks import Step, Tasks, stoppable, together

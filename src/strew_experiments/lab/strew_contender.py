@@ -23,8 +23,8 @@ from strew.content.digest import ArtifactId
 from strew.content.image import as_path
 from strew.content.reference import Address
 from strew.errors import PartialError, StrewError
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.dialling import MESH_MEMBERS_MAX, NEIGHBOURS_DEFAULT
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.settings import NODE_PORT, TRACKER_PORT
 from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, together

@@ -19,7 +19,7 @@ from strew.agent.process import Process
 from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.digest import ArtifactId
-from strew.content.reference import Address, Name
+from strew.content.reference import Name
 from strew.discovery.announce.naming import next_version
 from strew.errors import InputChangedError, NoRoomError, StrewError, UsageError
 from strew.lifecycle.holds import Hold, HoldKind

@@ -51,7 +51,7 @@ async def costs(
             else:
                 await until(lambda: len([*into.glob("app/releases/*/app")]) == versions, 300)
             joining = calls.copy()
-            await asyncio.sleep(60)
+            await asyncio.sleep(240)  # until then, the timers of the downloads add ticks
             origin.store.artifacts = origin.store.lost_places = lambda among=None: []
             calls.clear()
             await asyncio.sleep(120)

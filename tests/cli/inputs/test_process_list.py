@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.keyring import authorities_in
-from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import signer_in
+from strew.security.commands.keyring import authorities_in
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.keys import member_key
 from tests.support.processes import environment
 

@@ -12,7 +12,7 @@ from strew.client.versions.finding import find_manifest
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.settings.config import load
 from tests.store.makers import manifest_of
 

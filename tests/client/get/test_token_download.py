@@ -9,7 +9,7 @@ import pytest
 
 from strew.client.chunks import reader
 from strew.client.fleet.waiting import RESTART_S
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.keys import member_key
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import Done, call, environment

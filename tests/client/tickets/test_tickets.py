@@ -16,7 +16,7 @@ import strew
 from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket, read_reference
 from strew.content.digest import ArtifactId
 from strew.errors import UsageError, quoted, without_credentials
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.store.disk import DiskStore
 from tests.support.processes import Running, call, environment, run, until
 

@@ -10,11 +10,11 @@ import pytest
 
 from strew.agent.fleet.known_tokens import READERS_FILE, Saved
 from strew.discovery.dht import krpc
-from strew.fleet_key import FleetKey
 from strew.net.encryption.datagram_cipher import DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.identity import Certified
+from strew.security.fleet_key import FleetKey
 from tests.support.virtual_hosts import Host
 from tests.virtual.machines import Site
 from tests.virtual.world import World

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from strew.agent.trust import eviction
 from strew.security.certificates.holders import CertificateHolders, Holder
+from strew.security.issuers import eviction
 from tests.end_to_end.access.hosts import get, joined, serving
 from tests.support.virtual_hosts import FIRST, Host
 from tests.virtual.world import World

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.trust.keeper import OVERLAP_S
 from strew.api.handlers import joining
 from strew.security.access.joining import renewal_statement
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import publisher_key
+from strew.security.members.keeper import OVERLAP_S
 from strew.security.trust_file import TRUST_FILE
 from tests.end_to_end.access.hosts import joined
 from tests.support.machines import Fleet
@@ -152,6 +152,23 @@ def test_a_lock_fails_no_push(virtual: World, pusher: str) -> None:
         assert not pushed.done() and tracker.result("lock")["state"] == "locked"
         assert pushed.result().code == 0, pushed.result().final
     reaches(1, one, other)
+
+
+@pytest.mark.parametrize("role", ["machine", "publish", "read"])
+def test_a_lock_fails_no_download(virtual: World, role: str) -> None:
+    tracker, one, _ = started(virtual, "serve")
+    assert tracker.push(1, "--wait", size=2_000_000).code == 0
+    if role == "machine":
+        host = Host(virtual, "laptop", STREW_JOIN_TOKEN=tracker.token("join"))
+        host.start(*NODE).stop()
+    else:
+        host = Host(virtual, "laptop", STREW_TOKEN=tracker.token(role, "--scope=secret-app:*"))
+    words = ("get", "secret-app:1", "-o", "copy", "--rate=50kB", f"--data={host.data}")
+    getting = host.spawn(*words)
+    time.sleep(3)
+    tracker.result("lock")
+    assert getting.is_alive and getting.wait(120) == 0, getting.stderr.read()
+    assert (host.home / "copy").read_bytes() == (one.into / "secret-file").read_bytes()
 
 
 def test_a_lock_lists_a_machine_that_the_issuer_does_not_know(virtual: World) -> None:

@@ -7,12 +7,12 @@ import time
 import pytest
 
 from strew.agent.fleet.trackers import STREAM_RETRY
-from strew.agent.trust.enrolment import CUT_OFF
-from strew.agent.trust.keeper import OVERLAP_S
 from strew.errors import DiskError
 from strew.security.access.tokens import pin_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
+from strew.security.members.enrolment import CUT_OFF
+from strew.security.members.keeper import OVERLAP_S
 from tests.end_to_end.access.enrolling import (
     TRACKER,
     Computer,

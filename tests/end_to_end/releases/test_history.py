@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.trust.trusting import LOOK_EVERY_S
+from strew.security.members.trusting import LOOK_EVERY_S
 from tests.end_to_end.releases.rollouts import (
     GOOD,
     SIDE_BY_SIDE,

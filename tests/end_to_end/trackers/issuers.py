@@ -5,9 +5,9 @@ import time
 import urllib.error
 import urllib.request
 
-from strew.fleet_key import FleetKey
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.own import files_in
+from strew.security.fleet_key import FleetKey
 from tests.end_to_end.access.enrolling import hears, shared_key
 from tests.support.virtual_hosts import Host
 from tests.virtual.world import World

@@ -31,13 +31,13 @@ from strew.discovery.announce.protocol import (
     spread_of,
 )
 from strew.discovery.gossip import protocol as gossip
-from strew.fleet_key import FleetKey
 from strew.net.ports.datagram import DatagramPort
 from strew.protocol.messages import DatagramReceived, PeerId, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import Deployment, Release, active_versions, number_of, version_in
 from strew.protocol_number import HEADER, OWN
 from strew.security.certificates.authority import Authority
+from strew.security.fleet_key import FleetKey
 from strew.tasks import together
 from tests.support.keyrings import keyring_of
 from tests.support.ports import own_port

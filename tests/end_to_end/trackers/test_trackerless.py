@@ -15,10 +15,10 @@ from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import NodeId, key_of
 from strew.discovery.gossip import protocol
 from strew.discovery.gossip.protocol import Member, Ping
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.encryption.datagram_cipher import CIPHER_OVERHEAD_BYTES, DatagramCipher
 from strew.net.ports.datagram import Label
 from strew.protocol.messages import PeerId
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from tests.end_to_end.access.enrolling import shared_key
 from tests.support.machines import Fleet, Machine
 from tests.support.processes import until

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import PartialError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew_experiments.demo.child import Child, start_child
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 from strew.api.client.client import NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew_experiments.demo.child import start_child
 from strew_experiments.demo.fleet import (
     keyring_of,

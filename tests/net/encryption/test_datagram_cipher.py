@@ -10,7 +10,6 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.fleet_key import FleetKey
 from strew.net.encryption import datagram_cipher
 from strew.net.encryption.datagram_cipher import (
     CIPHER_OVERHEAD_BYTES,
@@ -22,6 +21,7 @@ from strew.net.encryption.datagram_cipher import (
     DatagramFault,
     ReplayWindow,
 )
+from strew.security.fleet_key import FleetKey
 from tests.net.ends import KEY, OTHER_KEY
 
 LABEL = 0x11

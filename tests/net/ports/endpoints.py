@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from strew.errors import ProtocolError
-from strew.fleet_key import FleetKey
 from strew.net.ports.datagram import DatagramPort, Kind, Label
 from strew.protocol.messages import Datagram, DatagramReceived
+from strew.security.fleet_key import FleetKey
 from tests.net.ends import KEY
 
 LOOPBACK = "127.0.0.1"

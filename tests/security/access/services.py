@@ -12,17 +12,17 @@ from typing import Literal
 import aiohttp
 import msgspec
 
-from strew.agent.trust.trusting import open_trusting
 from strew.api.server.gate import Gate
 from strew.content.reference import Address
 from strew.dashboard import assets
-from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.protocol_number import HEADER, OWN
 from strew.security.access.routes import ROUTES, Route
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.identity import Certified, Enrolment
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
+from strew.security.members.trusting import open_trusting
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import member_key
 from strew.store.disk import DiskStore

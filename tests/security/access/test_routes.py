@@ -16,7 +16,6 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server import gate
 from strew.api.server.gate import Gate, Guard, RequestMetrics
-from strew.fleet_key import Role
 from strew.security import vault as vaults
 from strew.security.access.links import BY_TOKEN, SESSION, make_link
 from strew.security.access.routes import (
@@ -36,6 +35,7 @@ from strew.security.certificates.authority import Authority
 from strew.security.certificates.credentials import load
 from strew.security.certificates.identity import TRACKER_HOST, Certified
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import Role
 from tests.discovery.announce.makers import artifact_id, peer_id
 from tests.security.access.services import ARTIFACT, Tls, certificate_for, path_of, process
 from tests.security.certificates.issued import Issuer, utc

@@ -10,7 +10,6 @@ import pytest
 
 from strew.discovery.announce.patterns import follows
 from strew.errors import DeniedError, NotFoundError, UsageError
-from strew.fleet_key import Role
 from strew.security.access import tokens as tokens_module
 from strew.security.access.tokens import (
     DAY_S,
@@ -26,6 +25,7 @@ from strew.security.access.tokens import (
     parse_token,
     verifier_of,
 )
+from strew.security.fleet_key import Role
 from strew.security.vault import parse_saved
 
 NOW = 1_800_000_000.0

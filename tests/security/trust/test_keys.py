@@ -3,7 +3,7 @@
 import pytest
 
 from strew.errors import ConfigurationError, UsageError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.anchors import PublicKey, is_key_id
 from strew.security.trust.keys import SigningKey, member_key, public_key_from_pem, verifies
 from tests.security.trust.makers import ALICE, BOB

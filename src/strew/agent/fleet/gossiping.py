@@ -33,7 +33,6 @@ from strew.discovery.gossip.exchange import (
 )
 from strew.discovery.gossip.gossip import SeedReturned
 from strew.errors import ProtocolError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.ports.datagram import DatagramPort, Kind, Label
@@ -48,6 +47,7 @@ from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.protocol.zones import are_apart
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
+from strew.security.fleet_key import FleetKey
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread, next_beat
 

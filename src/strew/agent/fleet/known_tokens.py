@@ -21,7 +21,6 @@ from pathlib import Path
 import msgspec
 
 from strew.agent.driver import Driver
-from strew.agent.trust.protection import Protection
 from strew.api.client.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import DeniedError, StrewError
@@ -30,6 +29,7 @@ from strew.logs import Logger
 from strew.security.access.node_tokens import ReadTokens, SharedKey
 from strew.security.access.tokens import Tokens
 from strew.security.certificates.authority import is_signed_by, pin_of_authority
+from strew.security.members.protection import Protection
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread
 

@@ -13,7 +13,6 @@ from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.problem import refusal_of_decision, untrusted_record
 from strew.api.formats.values import ArtifactReport, PublishRequest
 from strew.api.handlers.names import OnChange
@@ -38,6 +37,7 @@ from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.records import FleetRecord
 from strew.protocol.releases import is_pointer
+from strew.security.members.trusting import Trusting
 from strew.tasks import in_thread
 from strew.tracker.renewal import RENEWED_AT_ONCE
 from strew.tracker.view.fleet import FleetView

@@ -12,12 +12,12 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.trust.trusting import Trusting
 from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
 from strew.protocol.name_index import rank
+from strew.security.members.trusting import Trusting
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread, next_beat
 

@@ -25,7 +25,6 @@ from strew.agent.install.damage import DamageCheck
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import installed_tag, release_folder
-from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import name_of
@@ -43,6 +42,7 @@ from strew.protocol.releases import (
     is_pointer,
     number_of,
 )
+from strew.security.members.trusting import Trusting
 from strew.security.trust.policy import Floor
 from strew.store.disk import DiskStore
 from strew.store.system.folders import OPEN_FOLDER

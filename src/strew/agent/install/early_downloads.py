@@ -23,7 +23,6 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.followed_names import FollowedNames
 from strew.agent.install.places import Places
-from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.announcer import Nudge
 from strew.discovery.announce.patterns import follows, name_of
@@ -37,6 +36,7 @@ from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import Declined, Invited
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
+from strew.security.members.trusting import Trusting
 from strew.security.trust.notice import decode_notice
 from strew.tasks import in_thread
 

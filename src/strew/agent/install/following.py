@@ -39,7 +39,6 @@ from strew.agent.install.owners import Claim, Owners
 from strew.agent.install.places import Places
 from strew.agent.install.staged import StagedChecks
 from strew.agent.install.wanted import InstalledEarlier, Refusal, Wanted
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.current import takes_part
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_name
@@ -54,6 +53,7 @@ from strew.protocol.messages import Invited, PeerId, StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import NOWHERE, Position, is_active_name, is_pointer, number_of
+from strew.security.members.trusting import Trusting
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact

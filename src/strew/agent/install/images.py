@@ -29,7 +29,6 @@ from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.installer import HINTS_MAX, REFUSED_MAX, RETRY, START_WITHIN_S
-from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import decoded, spread_of
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
@@ -52,6 +51,7 @@ from strew.protocol.prefetches import (
 )
 from strew.protocol.publication import ArtifactText, HoldingState, Publication, is_withdrawn
 from strew.protocol.releases import Deployment, number_of
+from strew.security.members.trusting import Trusting
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system.saved import SavedFile

@@ -13,13 +13,13 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.images import Prefetches
 from strew.agent.install.installer import Installer
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting
 from strew.errors import DiskError
 from strew.logs import Logger
 from strew.node import Obtain, TrustChanged, Withdrawn
 from strew.protocol.messages import Invited, Voided
 from strew.protocol.publication import Publication
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting
 
 _log = Logger(__name__)
 

@@ -7,9 +7,9 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from strew import clocks
-from strew.agent.trust.keeper import IdentityKeeper
 from strew.api.formats.lifetimes import HAND_MADE, RENEWS_ITSELF, SHORT_S, SOON_S, Trouble
 from strew.security.certificates.identity import RENEW_AT_RATIO
+from strew.security.members.keeper import IdentityKeeper
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_fleet import NodeGossip
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import (
     CheckReport,
     CheckRequest,
@@ -24,12 +23,13 @@ from strew.errors import DeniedError, NotFoundError
 from strew.net.ports.port import Identity, Port
 from strew.protocol.publication import Signature
 from strew.protocol.releases import CURRENT
+from strew.security.members.trusting import Trusting
 from strew.security.trust.anchors import KeyId
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.trust.hand_made import HandMade
+    from strew.security.members.hand_made import HandMade
 
 
 class NodeRequests:

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from strew import clocks
 from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.problem import refusal_of_decision, untrusted_record
 from strew.api.formats.values import NoticeRequest
 from strew.discovery.announce.naming import misfit, next_version
@@ -21,6 +20,7 @@ from strew.errors import NotFoundError, UsageError
 from strew.net.sockets.paths import is_own_address
 from strew.protocol.messages import NOTICE_BYTES_MAX
 from strew.protocol.publication import Publication
+from strew.security.members.trusting import Trusting
 from strew.security.trust.notice import Notice, encode_notice
 
 FollowersOf = Callable[[str], Awaitable[Iterable[Peer]]]

@@ -8,13 +8,13 @@ from msgspec import structs
 
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership, Process
-from strew.agent.trust.protection import Protection, hand_made_for
-from strew.agent.trust.trusting import trust_nobody
 from strew.api.server.gate import Guard
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.parsing import certified_by
+from strew.security.fleet_key import FleetKey
+from strew.security.members.protection import Protection, hand_made_for
+from strew.security.members.trusting import trust_nobody
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 

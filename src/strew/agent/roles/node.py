@@ -25,20 +25,20 @@ from strew.agent.observe.release_metrics import ActiveVersions, MountedVersions
 from strew.agent.origin import FleetService, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import OnTransfer
-from strew.agent.trust.protection import Protection
 from strew.agent.volumes.keeping import Volumes
 from strew.agent.volumes.resolving import Resolver
 from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
 from strew.protocol.records import Issuing
 from strew.protocol.releases import DeploymentChanged
+from strew.security.members.protection import Protection
 from strew.security.trust.signing import UNSIGNED
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tracker.renewal import keep_signatures
 
 if TYPE_CHECKING:
-    from strew.agent.trust.custody import Custody
+    from strew.security.issuers.custody import Custody
 
 
 @asynccontextmanager
@@ -163,7 +163,7 @@ class NodeProcess(MemberProcess):
 
     def _tell_of_tokens(self, version: str) -> None:
         """Have a first node record itself anew, as it has no event stream. The others then ask it
-        (strew.agent.trust.key_rotation)."""
+        (strew.security.members.key_rotation)."""
         own = self.names.by_gossip().find(Issuing, self.identity.node)
         if own is not None and version != self._told_version:
             self.spawn(self.tell_of_issuer(own.record, anew=True))

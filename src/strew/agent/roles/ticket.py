@@ -3,13 +3,13 @@
 from strew import clocks
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import trusting_of
 from strew.content.reference import Address
-from strew.fleet_key import FleetKey
 from strew.protocol.publication import Admits
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import trusting_of
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 

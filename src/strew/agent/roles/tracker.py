@@ -20,9 +20,6 @@ from strew.agent.observe.release_metrics import ActiveVersions, FleetReleases, M
 from strew.agent.origin import FleetService, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import OnTransfer
-from strew.agent.trust.custody import Custody
-from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.protection import Protection
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.fleet import FleetHandlers
 from strew.api.server.events import EventFeed
@@ -31,6 +28,9 @@ from strew.content.reference import Address
 from strew.net.ports.clients import CLIENTS_TRACKER_MAX, ClientConnections
 from strew.protocol.messages import PeerId
 from strew.security.access.node_tokens import ReadTokens
+from strew.security.issuers.custody import Custody
+from strew.security.members.issuers import issuers_in
+from strew.security.members.protection import Protection
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tracker.boards.observer import Observer

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
-from strew.agent.trust.trusting import Trusting
 from strew.agent.volumes.calls import Take
 from strew.api.client.client import NodeClient
 from strew.api.formats.current import current_of, is_current
@@ -17,6 +16,7 @@ from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
 from strew.logs import Logger
 from strew.protocol.publication import Publication
 from strew.protocol.releases import Position, is_active_name
+from strew.security.members.trusting import Trusting
 
 TRACKERS_WITHIN_S = 1.0
 """How long the trackers may take to say what a name means. Lower: a busy one is passed over, and a

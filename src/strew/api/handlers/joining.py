@@ -86,7 +86,7 @@ class JoinHandlers:
             "join-challenge": self._challenge,
             "enrol": self._limited(self._enrol),
             "renew": self._renew,
-            "fellows": _shares_nothing,  # strew.agent.trust.fellows replaces it
+            "fellows": _shares_nothing,  # strew.security.issuers.fellows replaces it
         }
 
     def _own_issuer(self) -> Issuer:

@@ -23,7 +23,7 @@ _request_decoder = msgspec.json.Decoder(StateRequest)
 
 
 class States(Protocol):
-    """Reports and changes the state of the fleet. Implemented by strew.agent.trust.locking."""
+    """Reports and changes the state of the fleet. Implemented by strew.security.issuers.locking."""
 
     def report(self) -> StateReport:
         """The present state."""

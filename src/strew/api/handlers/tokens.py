@@ -36,8 +36,9 @@ _token_decoder = msgspec.json.Decoder(TokenRequest)
 
 
 class TokenHandlers:
-    """The handlers of a process that keeps tokens. `evict` is that of strew.agent.trust.eviction,
-    and `access` that of strew.agent.trust.admitted. `prepare` is awaited before a token is made."""
+    """The handlers of a process that keeps tokens. `evict` is that of
+    strew.security.issuers.eviction, and `access` that of strew.security.issuers.admitted. `prepare`
+    is awaited before a token is made."""
 
     def __init__(
         self,

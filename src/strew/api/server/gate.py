@@ -46,7 +46,6 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
-from strew.fleet_key import Role, bearer_of
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.ports.web import WebConnection
@@ -68,6 +67,7 @@ from strew.security.audit import AuditLog, Event
 from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.keyring import Keyring
 from strew.security.credentials import Credentials
+from strew.security.fleet_key import Role, bearer_of
 from strew.security.vault import Vault
 
 MEMBER_PER_S = 2000.0

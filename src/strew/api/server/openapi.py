@@ -80,7 +80,6 @@ from strew.api.formats.values import (
 from strew.api.formats.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
 from strew.discovery.announce.protocol import Announce, Handout
-from strew.fleet_key import Role
 from strew.protocol.publication import Publication
 from strew.security.access.joining import (
     ChallengeAnswer,
@@ -95,6 +94,7 @@ from strew.security.access.joining import (
 from strew.security.access.links import SessionAnswer, SessionRequest
 from strew.security.access.node_tokens import ReadTokens
 from strew.security.access.routes import HF_WRITES, OCI_WRITES, Pass, Route
+from strew.security.fleet_key import Role
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.recording import Recording
 from strew.telemetry.report import Report

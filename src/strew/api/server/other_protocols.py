@@ -22,11 +22,11 @@ from strew.discovery.announce.protocol import (
 )
 from strew.discovery.gossip.protocol import is_unicast
 from strew.errors import ProtocolError
-from strew.fleet_key import bearer_of
 from strew.protocol.publication import HostText, PatternText, PeerText, Port, ZoneText
 from strew.protocol_number import HEADER, PROTOCOL, UNNUMBERED, Build, build_in
 from strew.security.access.routes import PLAIN, Pass, Route
 from strew.security.certificates.identity import CERTIFIED, require_certified
+from strew.security.fleet_key import bearer_of
 
 _AIOHTTP: Final = re.compile(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
 

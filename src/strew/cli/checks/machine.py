@@ -25,8 +25,6 @@ from pathlib import Path
 from typing import Literal
 
 from strew import __version__, clocks
-from strew.agent.trust.hand_made import HandMade
-from strew.agent.trust.protection import hand_made_for
 from strew.client.machine.data_folders import folders_listening_at, is_loopback
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError
@@ -34,6 +32,8 @@ from strew.net.sockets.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.refusals import refusal
+from strew.security.members.hand_made import HandMade
+from strew.security.members.protection import hand_made_for
 from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import GIB, MIB, format_size
 from strew.settings.settings import Settings

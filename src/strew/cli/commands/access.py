@@ -4,13 +4,13 @@ import msgspec
 
 from strew.api.formats.values import state_word
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views.access import KEY_COUNTS, machine_table, token_facts, token_table
 from strew.client.connection import at_issuer, connected_by_token
 from strew.client.output.text import counted
+from strew.security.commands.admin_tokens import admin_token
 
 app = command_app(
     "access",

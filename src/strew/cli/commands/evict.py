@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import EnrolledMachine, EvictionReport, EvictionRequest, NodeReport
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.inputs.parameters import Parameter
 from strew.cli.terminal.output import Output
@@ -28,6 +27,7 @@ from strew.errors import (
 from strew.security.access.tokens import id_of
 from strew.security.certificates.authority import peer_of
 from strew.security.certificates.files import public_bytes
+from strew.security.commands.admin_tokens import admin_token
 from strew.settings.settings import Settings
 
 app = command_app(

@@ -7,12 +7,12 @@ import msgspec
 
 from strew.api.formats.values import StateRequest, state_word
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.terminal.output import Output
 from strew.client.connection import at_issuer, connected_by_token
 from strew.client.output.text import one_line
 from strew.errors import ConfigurationError
+from strew.security.commands.admin_tokens import admin_token
 
 app = command_app(
     "lock",

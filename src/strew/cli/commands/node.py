@@ -6,12 +6,7 @@ from typing import TYPE_CHECKING
 from strew.agent.data_folder import open_guard, peer_id_in
 from strew.agent.roles.node import open_node
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.hand_made import require_valid_today
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import fleet_start
-from strew.cli.inputs.enrolment import join_as_node
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -22,6 +17,7 @@ from strew.cli.inputs.flags import (
     RateFlags,
     StoreFlags,
 )
+from strew.cli.inputs.fleet_start import fleet_start
 from strew.cli.inputs.second_process import with_free_folder
 from strew.cli.inputs.upgrading import finish_as_issuer, finish_as_member
 from strew.cli.service import (
@@ -44,14 +40,18 @@ from strew.errors import DiskError
 from strew.mirrors.service import Mirrors
 from strew.security.certificates.files import is_there
 from strew.security.certificates.holding import HeldCertificate
+from strew.security.commands.joining import join_as_node
 from strew.security.key_files import publisher_key
+from strew.security.members.hand_made import require_valid_today
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import open_trusting
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.trust.custody import Custody
+    from strew.security.issuers.custody import Custody
 
 app = command_app(
     "node",
@@ -159,8 +159,8 @@ def _custody(settings: Settings) -> "Custody | None":
     folder = settings.data_folder
     if settings.join and not is_there(folder / AUTHORITY_FILE):
         return None
-    from strew.agent.trust.custody import Custody, require_secrets  # other nodes do without
     from strew.security.certificates.holders import CertificateHolders
+    from strew.security.issuers.custody import Custody, require_secrets  # other nodes do without
 
     require_secrets(settings)
     if not is_there(folder / AUTHORITY_FILE) and HeldCertificate(folder).has_enrolled:

@@ -17,15 +17,8 @@ from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.roles.tracker import TrackerProcess, open_tracker_process
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.custody import Custody, make_authority, require_secrets
-from strew.agent.trust.hand_made import require_valid_today
-from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting, fleet_key_of, open_trusting
 from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import fleet_start
-from strew.cli.inputs.enrolment import join_as_tracker
 from strew.cli.inputs.flags import (
     ConfigFlags,
     FleetFlags,
@@ -35,6 +28,7 @@ from strew.cli.inputs.flags import (
     ServeFlags,
     StoreFlags,
 )
+from strew.cli.inputs.fleet_start import fleet_start
 from strew.cli.inputs.second_process import with_free_folder
 from strew.cli.inputs.upgrading import finish_as_issuer, finish_as_member
 from strew.cli.service import (
@@ -66,7 +60,13 @@ from strew.mirrors.service import Mirrors
 from strew.net.sockets.hosts import first_host
 from strew.security.access.links import SESSION
 from strew.security.certificates.holders import CertificateHolders
+from strew.security.commands.joining import join_as_tracker
+from strew.security.issuers.custody import Custody, make_authority, require_secrets
 from strew.security.key_files import PUBLISHER_FILE, publisher_key
+from strew.security.members.hand_made import require_valid_today
+from strew.security.members.issuers import issuers_in
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting, fleet_key_of, open_trusting
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore

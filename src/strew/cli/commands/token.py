@@ -3,7 +3,6 @@
 from typing import Annotated
 
 from strew.cli.call import command_app
-from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import (
     ConfigFlags,
     DataFlags,
@@ -34,6 +33,7 @@ from strew.security.access.tokens import (
     is_token,
     parse_scope,
 )
+from strew.security.commands.admin_tokens import admin_token
 from strew.security.vault import ADMIN_FILE
 from strew.settings.quantity import format_duration, parse_duration
 

@@ -11,7 +11,6 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from strew.agent.trust.protection import hand_made_for
 from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.formats.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
@@ -36,6 +35,7 @@ from strew.errors import (
 from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Certificates, Mirror
 from strew.security.certificates.refusals import refusal
+from strew.security.members.protection import hand_made_for
 from strew.settings.config import Configuration, Precedence
 from strew.settings.settings import Settings
 

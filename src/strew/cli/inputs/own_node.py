@@ -15,9 +15,9 @@ from strew.cli.inputs.packaged import (
     for_clients,
     with_unit,
 )
-from strew.client.keyring import authorities_in, is_of_another_fleet
 from strew.client.machine import systemd
 from strew.client.machine.data_folders import listening_processes, listens
+from strew.security.commands.keyring import authorities_in, is_of_another_fleet
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import KEYS
 

@@ -29,7 +29,7 @@ from strew.cli.terminal.printer import Printer
 from strew.client.machine import systemd
 from strew.client.machine.data_folders import from_this_machine, own_folders
 from strew.errors import ConfigurationError, StrewError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.anchors import Anchor, PublicKey
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import SETTINGS
@@ -202,8 +202,8 @@ def _has_other_key(settings: Settings, unit: Role) -> bool:
 
 def _fleet_signer(folder: Path) -> PublicKey | None:
     """The signing key of the fleet key that counts for the process in a data folder."""
-    from strew.client.keyring import authorities_in  # these take long to import
     from strew.security.certificates.authority import signer_in
+    from strew.security.commands.keyring import authorities_in  # these take long to import
 
     return next(map(signer_in, authorities_in(folder)), None)
 

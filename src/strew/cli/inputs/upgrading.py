@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from strew.cli.inputs.enrolment import enrolling_of
 from strew.client.machine.data_folders import folders_listening_at, is_local
 from strew.protocol.publication import Publication
+from strew.security.commands.joining import enrolling_of
 from strew.settings.config import Configuration
 from strew.settings.settings import Settings
 from strew.store.system.folder_format import UNFINISHED_FILE

@@ -3,12 +3,12 @@
 import os
 import shlex
 
-from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import TRACKER_PORT, Address
 from strew.net.sockets.hosts import first_host
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.security.access.tokens import TokenRole
+from strew.security.members.trusting import Trusting
 from strew.settings.config import default_data_folder
 from strew.settings.settings import NODE_PORT, Settings
 

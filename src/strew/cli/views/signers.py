@@ -5,11 +5,11 @@ from typing import Any
 
 import msgspec
 
-from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.errors import IntegrityError, NotFoundError
 from strew.protocol.publication import Publication, Signature
+from strew.security.members.trusting import Trusting
 from strew.security.trust.anchors import KeyId
 
 

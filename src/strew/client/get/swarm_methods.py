@@ -21,17 +21,17 @@ from strew.client.chunks.reader import FETCHING_S, NO_PEER_S, Supply
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.get.http_method import SuppliedMethod
 from strew.client.get.method import POLL_S, DownloadMethod, Show, want
-from strew.client.keyring import counting_key
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Peer
 from strew.errors import IntegrityError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.security.certificates.identity import NODE_DIGITS, Certified
 from strew.security.certificates.keyring import Keyring
+from strew.security.commands.keyring import counting_key
+from strew.security.fleet_key import FleetKey
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:

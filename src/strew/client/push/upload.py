@@ -25,7 +25,6 @@ from strew.api.formats.values import ProbeRequest, TransferReport
 from strew.client.access import needs_publish_token
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
-from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import one_line
@@ -44,6 +43,7 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.net.sockets.paths import is_own_address
 from strew.protocol.messages import Dial
+from strew.security.commands.keyring import keyring_for
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from strew.store.disk import DiskStore
 
 REDIAL_S, DIAL_S = 0.5, 5.0
-"""Without a link for this long, as after the fleet was locked, this side dials again; and how long
-it waits for that dial."""
+"""Without a link for this long, as after a change of the authority, this side checks its
+certificate and dials again; and how long it waits for that dial."""
 
 PAUSES = Backoff(0.01, 0.1)
 """The pauses between two questions to the origin about its progress; short at first, for small
@@ -200,6 +200,7 @@ async def _wait_for_origin(
         if agent.port.links:
             linked_s = now()
         elif now() - linked_s > REDIAL_S:
+            await agent.protection.keyring.recheck(client.address)
             agent.driver.carry_out([Dial(*client.address)])
             linked_s = now() + DIAL_S
         timer.update(report.have_chunks, now(), is_busy=report.stage in ("reusing", "finishing"))

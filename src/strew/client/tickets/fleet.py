@@ -36,7 +36,6 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.net.sockets.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.net.sockets.listening import ALL_V4, ALL_V6
@@ -46,6 +45,7 @@ from strew.security.access.confinement import Confinement
 from strew.security.certificates.authority import LOOPBACK_HOSTS, Authority
 from strew.security.certificates.identity import NODE_DIGITS, TRACKER_HOST, Certified
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import Tasks, in_thread

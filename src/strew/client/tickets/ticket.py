@@ -27,8 +27,8 @@ import msgspec
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import TICKET_PREFIX, TICKET_START, Address, is_ticket
 from strew.errors import UsageError, quoted
-from strew.fleet_key import FleetKey
 from strew.protocol_number import UNNUMBERED, MismatchError
+from strew.security.fleet_key import FleetKey
 from strew.store.system.textfile import decode_text
 
 PREFIX: Final = TICKET_PREFIX

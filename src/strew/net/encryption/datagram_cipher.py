@@ -9,7 +9,7 @@ the same key from the shared key and the sender id in the datagram. Two processe
 sender id with a probability of 2^-32 after 2^48 starts, which is the limit for repeated nonces in
 SP 800-38D, section 8.3.
 
-The shared key rotates at each eviction (strew.agent.trust.key_rotation). For some seconds,
+The shared key rotates at each eviction (strew.security.members.key_rotation). For some seconds,
 datagrams are then tried with several keys. A process without a key sends and accepts none.
 
 The header is authenticated as associated data, so a gossip message cannot be replayed as one of the
@@ -32,9 +32,9 @@ from typing import NamedTuple
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
+from strew.security.fleet_key import FleetKey
 
 DATAGRAM_BYTES_MAX = 1400
 """Maximum size of a datagram. With 28 bytes of UDP and IP headers (48 with IPv6) it fits into a

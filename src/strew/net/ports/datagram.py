@@ -35,7 +35,6 @@ from typing import Any, Generic, TypeVar
 from msgspec import Struct
 
 from strew.errors import ProtocolError
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
 from strew.net.encryption.datagram_cipher import DATAGRAM_BYTES_MAX, DatagramCipher, DatagramFault
@@ -43,6 +42,7 @@ from strew.net.sockets.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_sock
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
 from strew.protocol_number import PROTOCOL
+from strew.security.fleet_key import FleetKey
 
 STRANGER_PER_S = 50
 """Rate limit and burst for datagrams of one host without proof of the key, per second. Lower: a

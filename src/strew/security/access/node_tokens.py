@@ -17,7 +17,6 @@ from typing import Annotated, Final
 import msgspec
 
 from strew.content.name_patterns import matches
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.protocol.publication import Publication
 from strew.security.access.reading import Limit
 from strew.security.access.tokens import (
@@ -30,6 +29,7 @@ from strew.security.access.tokens import (
     id_of,
     verifier_of,
 )
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 
 TOKEN_SALT: Final = "Token-Salt"
 
@@ -44,9 +44,9 @@ _Signature = Annotated[bytes, msgspec.Meta(max_length=256)]
 
 
 class SharedKey(msgspec.Struct, frozen=True):
-    """The key that all members share (strew.agent.trust.key_rotation). `authority` is the pin of
-    its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons` are the
-    newest records of evictions. No member gives it to the machines in `withheld`.
+    """The key that all members share (strew.security.members.key_rotation). `authority` is the pin
+    of its maker, and `number` the unix time of the newest eviction in milliseconds. `reasons` are
+    the newest records of evictions. No member gives it to the machines in `withheld`.
 
     Without an `authority` it does not rotate, and `number` only ranks it among others."""
 

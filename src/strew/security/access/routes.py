@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from strew.fleet_key import Role
+from strew.security.fleet_key import Role
 
 
 class Pass(Enum):

@@ -24,7 +24,7 @@ import msgspec
 
 from strew.content.name_patterns import PATTERN_CHARS_MAX, any_matches, parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
-from strew.fleet_key import Role
+from strew.security.fleet_key import Role
 
 if TYPE_CHECKING:
     from strew.protocol.records import Spent

@@ -35,7 +35,6 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import PIN_BYTES, is_proved
 from strew.security.certificates.files import (
     is_there,
@@ -60,6 +59,7 @@ from strew.security.certificates.identity import (
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by, names_in
 from strew.security.certificates.pem import TlsBytes
+from strew.security.fleet_key import FleetKey
 from strew.security.trust import anchors
 from strew.security.trust.keys import member_key
 from strew.store.system.private import make_private

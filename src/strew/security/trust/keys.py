@@ -14,7 +14,7 @@ from cryptography.exceptions import InternalError, InvalidSignature, Unsupported
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from strew.errors import ConfigurationError, UsageError
-from strew.fleet_key import FleetKey
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.anchors import PublicKey
 
 

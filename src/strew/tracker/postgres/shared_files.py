@@ -16,7 +16,6 @@ from typing import Final
 import msgspec
 
 from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, NotFoundError, StrewError
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
@@ -28,6 +27,7 @@ from strew.security.certificates.holders import (
     Holder,
     holder_decoder,
 )
+from strew.security.fleet_key import FleetKey
 from strew.security.vault import TOKENS_FILE, Vault, parse_saved
 from strew.settings.config import AUTHORITY_FILE
 from strew.store.system.posix import write_whole

@@ -13,9 +13,9 @@ import aiohttp
 from strew.api.client.client import NodeClient
 from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.security.certificates.identity import TRACKER_HOST
 from strew.security.certificates.own import files_in
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.settings import TRACKER_PORT
 from strew.tasks import stoppable
 from strew_experiments.demo.child import start_child

@@ -15,14 +15,14 @@ from strew.agent.fleet.trackers import Trackers
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
 from strew.agent.observe.tracing import Tracing
-from strew.agent.trust.manifest_signatures import fetch_signatures
-from strew.agent.trust.trusting import Trusting
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.lifecycle.holds import FILLING_KINDS
 from strew.logs import Logger
 from strew.protocol.messages import Declined, StateChanged
+from strew.security.members.manifest_signatures import fetch_signatures
+from strew.security.members.trusting import Trusting
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
 

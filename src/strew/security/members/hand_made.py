@@ -1,4 +1,4 @@
-"""A hand-made certificate as the source of a process's identity (strew.agent.trust.keeper).
+"""A hand-made certificate as the source of a process's identity (strew.security.members.keeper).
 
 Its three files are a person's, so the memory follows them. After two thirds of its lifetime, a node
 renews the certificate at a tracker, authenticated by the old one on the same connection. A process
@@ -115,7 +115,7 @@ class HandMade:
         until = x509.load_pem_x509_certificate(pem).not_valid_after_utc
         return RenewedCertificate(pem, certified_by(current).digits, f"{until:%FT%TZ}")
 
-    # --- strew.agent.trust.keeper.CertificateSource -----------------------------------------------
+    # --- strew.security.members.keeper.CertificateSource ------------------------------------------
 
     @property
     def certificate(self) -> x509.Certificate:

@@ -2,8 +2,8 @@
 
 What the tracker has revoked or used becomes a record. A record that says more than the tracker
 knows comes from before a restored backup, and is applied. At each start the tracker asks some
-machines for their records (strew.agent.trust.confirmation). A request that takes access away is
-answered only when some machines have its records.
+machines for their records (strew.security.issuers.confirmation). A request that takes access away
+is answered only when some machines have its records.
 """
 
 from __future__ import annotations
@@ -17,9 +17,6 @@ from typing import TYPE_CHECKING, Never
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
-from strew.agent.trust.confirmation import ASKED_MAX, Confirmation
-from strew.agent.trust.eviction import CertificateEviction
-from strew.agent.trust.issuers import RecordKeeper
 from strew.api.client.client import Clients
 from strew.api.formats.values import EvictionRequest
 from strew.content.reference import Address
@@ -33,6 +30,9 @@ from strew.protocol.publication import Admits, Publication
 from strew.protocol.records import Revocation, Signed, Spent
 from strew.security.access.tokens import Record
 from strew.security.certificates.uses import recount
+from strew.security.issuers.confirmation import ASKED_MAX, Confirmation
+from strew.security.issuers.eviction import CertificateEviction
+from strew.security.members.issuers import RecordKeeper
 from strew.security.trust.policy import Trust
 from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread

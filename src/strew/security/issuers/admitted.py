@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Never
 
 from strew import clocks
 from strew.agent.fleet.known_names import run_checks
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import AccessReport, EnrolledMachine, NodeReport, TrustedKey
 from strew.api.handlers.tokens import token_reports
 from strew.api.server.loop_turns import LoopTurns
 from strew.security.certificates.holders import Holder
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting
 from strew.security.vault import Vault
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView

@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from strew.agent.data_folder import open_tracker
-from strew.agent.trust.trusting import LOOK_EVERY_S, Trusting, open_trusting, trusting_of
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, IntegrityError
-from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
+from strew.security.fleet_key import FleetKey
 from strew.security.key_files import new_signing_key, publisher_key
+from strew.security.members.trusting import LOOK_EVERY_S, Trusting, open_trusting, trusting_of
 from strew.security.trust import dsse
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import member_key

@@ -1,4 +1,4 @@
-"""An issuer as the source of a machine's identity (strew.agent.trust.keeper).
+"""An issuer as the source of a machine's identity (strew.security.members.keeper).
 
 A node shows its certificate whenever it reaches a tracker anew, which may have been restored from a
 backup or have a new authority, and when it is due for renewal. It also shows it from time to time
@@ -21,10 +21,6 @@ from strew import clocks
 from strew.agent.data_folder import keep_peer_id, peer_id_in
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.supervision import restart
-from strew.agent.trust.issuers import ISSUERS_MAX
-from strew.agent.trust.keeper import SPREAD_PER_NODE_S
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting, fleet_key_of
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.api.client.enrolling import enrol, renew, telling, without_certificate
@@ -44,6 +40,10 @@ from strew.security.access.joining import NOT_ENROLLED, Welcome
 from strew.security.certificates.authority import new_key, request_of
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.pem import TlsBytes
+from strew.security.members.issuers import ISSUERS_MAX
+from strew.security.members.keeper import SPREAD_PER_NODE_S
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting, fleet_key_of
 from strew.security.trust.anchors import Anchor, parse_anchor
 from strew.security.trust.keys import member_key
 from strew.settings.settings import Settings

@@ -2,9 +2,6 @@
 
 from pathlib import Path
 
-from strew.api.client.connection import NoAnswerError
-from strew.cli.terminal.output import Output
-from strew.client.fleet.waiting import Retry
 from strew.client.machine.data_folders import (
     default_folders,
     folders_listening_at,
@@ -14,32 +11,11 @@ from strew.client.machine.data_folders import (
     sudo_hint,
 )
 from strew.content.reference import Address
-from strew.errors import (
-    ConfigurationError,
-    StrewError,
-)
-from strew.limits.backoff import Backoff
+from strew.errors import ConfigurationError
 from strew.security.access.tokens import pin_of
 from strew.security.vault import ADMIN_FILE, read_token
 from strew.settings.config import Configuration, Precedence
 from strew.settings.settings import Settings
-
-_JOIN_PAUSES = Backoff(0.1, 2.0)
-
-
-def fleet_start(settings: Settings, out: Output) -> Retry:
-    """The rule for joining a fleet in which no process of --join runs yet. One on this machine may
-    start at the same time, and has not made its admin token then."""
-
-    def on_error(error: StrewError, failures: int) -> None:
-        if failures > 1 or not isinstance(error, ConfigurationError):
-            return
-        seeds = settings.join
-        if not (seeds and all(is_local(seed) and not listens(seed) for seed in seeds)):
-            raise error
-
-    errors = (NoAnswerError, ConfigurationError)
-    return Retry(errors, pauses=_JOIN_PAUSES, warn=out.warn, on_error=on_error)
 
 
 def no_way_in(settings: Settings, *, as_tracker: bool = False) -> ConfigurationError:

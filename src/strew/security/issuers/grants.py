@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from strew import clocks
-from strew.agent.trust.custody import Custody
 from strew.api.client.enrolling import without_certificate
 from strew.content.reference import Address
 from strew.errors import (
@@ -25,6 +24,7 @@ from strew.security.access.joining import COPY_HELD_S, Cursor
 from strew.security.certificates import copying
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.uses import TokenUse
+from strew.security.issuers.custody import Custody
 from strew.security.vault import Vault
 from strew.tasks import Tasks, in_thread
 

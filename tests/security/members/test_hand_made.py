@@ -13,14 +13,14 @@ import pytest
 from cryptography import x509
 
 from strew import clocks
-from strew.agent.trust import hand_made
-from strew.agent.trust.hand_made import HandMade, require_valid_today
-from strew.agent.trust.keeper import IdentityKeeper
-from strew.agent.trust.protection import Protection, hand_made_for
-from strew.agent.trust.trusting import trust_nobody
 from strew.errors import ConfigurationError, DiskError, NotFoundError, StrewError, UnavailableError
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import write_public
+from strew.security.members import hand_made
+from strew.security.members.hand_made import HandMade, require_valid_today
+from strew.security.members.keeper import IdentityKeeper
+from strew.security.members.protection import Protection, hand_made_for
+from strew.security.members.trusting import trust_nobody
 from strew.settings.config import load
 from tests.agent.gossiping_fleet import until
 from tests.security.certificates.issued import Issuer, utc

@@ -12,8 +12,8 @@ import random
 
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.fleet.trackers import Trackers
-from strew.agent.trust.trusting import Trusting
 from strew.errors import StrewError
+from strew.security.members.trusting import Trusting
 from strew.tasks import in_thread
 
 FIRST_WITHIN_S = 2.0

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from strew.client import keyring
 from strew.client.machine.data_folders import ADDRESSES_FILE, ELSEWHERE
-from strew.fleet_key import FleetKey
 from strew.security.access.tokens import id_of
 from strew.security.certificates.own import files_in
+from strew.security.commands import keyring
+from strew.security.fleet_key import FleetKey
 from strew.security.trust.keys import member_key
 from tests.support.machines import DEFAULT_DATA, Fleet, Machine
 from tests.support.processes import Done, call, environment, until

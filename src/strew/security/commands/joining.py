@@ -5,11 +5,7 @@ import asyncio
 from contextlib import suppress
 
 from strew.agent.data_folder import keep_peer_id, peer_id_in
-from strew.agent.trust.custody import own_hosts
-from strew.agent.trust.enrolment import Enrolling, KeyRefusedError
-from strew.agent.trust.trusting import fleet_key_of, trusting_of
 from strew.api.client.enrolling import copy_from, telling, without_certificate
-from strew.cli.inputs.credentials import local_admin_token, no_way_in
 from strew.client.machine.data_folders import is_local
 from strew.errors import (
     ConfigurationError,
@@ -28,7 +24,11 @@ from strew.security.certificates.holders import HOLDERS_FILE, CertificateHolders
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import issue_by_key
 from strew.security.certificates.own import has_enrolled
+from strew.security.commands.admin_tokens import local_admin_token, no_way_in
+from strew.security.issuers.custody import own_hosts
 from strew.security.key_files import PUBLISHER_FILE
+from strew.security.members.enrolment import Enrolling, KeyRefusedError
+from strew.security.members.trusting import fleet_key_of, trusting_of
 from strew.security.vault import Vault
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings

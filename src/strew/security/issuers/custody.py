@@ -4,11 +4,11 @@
     the data folder or database    at the start
     the operator's fleet key       at the first start with one, and when that key is replaced
     nowhere: it is made            at the first start without --join and without a fleet key
-    another tracker                strew.agent.trust.fellows
+    another tracker                strew.security.issuers.fellows
     its predecessor                with `strew lock`
 
 An issuer issues its own certificate, which makes this a source of its identity
-(strew.agent.trust.keeper).
+(strew.security.members.keeper).
 """
 
 from __future__ import annotations
@@ -21,9 +21,7 @@ from pathlib import Path
 from cryptography import x509
 
 from strew import clocks
-from strew.agent.trust.trusting import fleet_key_of
 from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, StrewError
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.sockets.hosts import ALL_INTERFACES, local_hosts
 from strew.security.certificates.authority import AUTHORITY_NAME, Authority, host_name, signer_in
@@ -32,7 +30,9 @@ from strew.security.certificates.holders import HOLDERS_FILE, CertificateHolders
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.pem import TlsBytes
+from strew.security.fleet_key import FleetKey
 from strew.security.key_files import PUBLISHER_FILE
+from strew.security.members.trusting import fleet_key_of
 from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -160,7 +160,7 @@ class Custody:
             return error
         return None
 
-    # --- strew.agent.trust.keeper.CertificateSource -----------------------------------------------
+    # --- strew.security.members.keeper.CertificateSource ------------------------------------------
 
     @property
     def certificate(self) -> x509.Certificate | None:

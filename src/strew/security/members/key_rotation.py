@@ -31,14 +31,11 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.trackers import Trackers
-from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.protection import Protection
 from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.discovery.announce.naming import next_version
 from strew.discovery.announce.protocol import spread_of
 from strew.errors import StrewError
-from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.encryption.datagram_cipher import DatagramCipher
@@ -47,6 +44,9 @@ from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Issuing
 from strew.security.access.node_tokens import REASONS_MAX, SharedKey, readers_of, withheld_from
 from strew.security.certificates.authority import Authority, pin_of_authority
+from strew.security.fleet_key import SECRET_BYTES, FleetKey
+from strew.security.members.issuers import issuers_in
+from strew.security.members.protection import Protection
 from strew.security.vault import Vault
 from strew.tasks import next_beat_when
 

@@ -7,10 +7,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strew.agent.trust.trusting import Trusting, fleet_key_of
 from strew.api.client.negotiating import Negotiator
 from strew.discovery.announce.naming import CLOCK_MAX_S
-from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.envelope import decode
 from strew.protocol.messages import PeerId
@@ -18,12 +16,14 @@ from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Revocation
 from strew.security.certificates.identity import EVICTED_BACK_S
 from strew.security.certificates.keyring import Keyring
+from strew.security.fleet_key import FleetKey
+from strew.security.members.trusting import Trusting, fleet_key_of
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
-    from strew.agent.trust.hand_made import HandMade
     from strew.security.certificates.eviction import Evictions
     from strew.security.certificates.holding import HeldCertificate
+    from strew.security.members.hand_made import HandMade
 
 _log = Logger(__name__)
 
@@ -31,7 +31,7 @@ _log = Logger(__name__)
 class Protection:
     """The keyring of a process, and the source of its certificate: the `hand_made` one of the
     settings, or the `holding` in the data `folder` of a process that lasts. `key` is the operator's
-    fleet key, or that of a ticket. strew.agent.trust.keeper keeps the keyring up to date."""
+    fleet key, or that of a ticket. strew.security.members.keeper keeps the keyring up to date."""
 
     def __init__(
         self,
@@ -116,6 +116,6 @@ def hand_made_for(settings: Settings) -> HandMade | None:
     one of its three settings is missing."""
     if not any((settings.tls_ca, settings.tls_cert, settings.tls_key)):
         return None
-    from strew.agent.trust.hand_made import HandMade  # slow to import
+    from strew.security.members.hand_made import HandMade  # slow to import
 
     return HandMade.from_settings(settings)

@@ -40,7 +40,6 @@ from strew.client.machine.data_folders import (
 from strew.client.output.warning import WARN
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, UnavailableError
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.sockets.paths import small_socket
@@ -49,6 +48,7 @@ from strew.security.certificates.identity import USER_DIGITS, Certified
 from strew.security.certificates.keyring import Keyring
 from strew.security.certificates.own import files_in, has_enrolled
 from strew.security.certificates.pem import TlsBytes, TlsFiles
+from strew.security.fleet_key import FleetKey
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 REUSED_S = 5.0
 """How long commands use the certificate of a token without asking for a new one. It must be less
-than the time for which a replaced authority counts (strew.agent.trust.keeper.OVERLAP_S)."""
+than the time for which a replaced authority counts (strew.security.members.keeper.OVERLAP_S)."""
 
 KEPT_S = 86_400.0
 """How long commands use the certificate of a token while no tracker answers. It lasts a week, or as
@@ -92,7 +92,7 @@ def keyring_for(settings: Settings, *addresses: Address) -> Keyring:
     `Keyring.certify`. Raises ConfigurationError if there is no credential, or if hand-made
     certificates are not valid."""
     if is_hand_made(settings):
-        from strew.agent.trust.hand_made import HandMade  # slow to load
+        from strew.security.members.hand_made import HandMade  # slow to load
 
         return HandMade.from_settings(settings).keyring
     if settings.token:

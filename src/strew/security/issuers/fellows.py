@@ -28,10 +28,6 @@ from msgspec.structs import replace
 
 from strew import clocks
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.trust.custody import Custody
-from strew.agent.trust.grants import SETTLE_WITHIN_S, SILENT_S, Fellow, Grants
-from strew.agent.trust.issuers import issuers_in
-from strew.agent.trust.trusting import Trusting
 from strew.api.client.enrolling import copy_from, without_certificate
 from strew.api.formats.problem import HttpRefusal
 from strew.api.handlers.joining import USE_TOKEN
@@ -57,6 +53,10 @@ from strew.security.certificates.authority import Applicant, Authority, digest_o
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.issuing import Issuer
 from strew.security.certificates.uses import TokenUse
+from strew.security.issuers.custody import Custody
+from strew.security.issuers.grants import SETTLE_WITHIN_S, SILENT_S, Fellow, Grants
+from strew.security.members.issuers import issuers_in
+from strew.security.members.trusting import Trusting
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import Vault

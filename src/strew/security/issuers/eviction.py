@@ -3,7 +3,7 @@
 A signed record revokes the certificate of the machine on all members
 (strew.security.certificates.eviction), and an issuer in this process no longer renews it. The
 token that the machine joined with is revoked, and so is that of a user, with which it could come
-back. The shared key rotates (strew.agent.trust.key_rotation). Evicting a join token evicts the
+back. The shared key rotates (strew.security.members.key_rotation). Evicting a join token evicts the
 machines that came with it.
 """
 
@@ -20,9 +20,6 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
-from strew.agent.trust.admitted import admitted_by, machine_report
-from strew.agent.trust.protection import Protection
-from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.api.handlers.tokens import token_report
 from strew.api.server.loop_turns import LoopTurns
@@ -37,6 +34,9 @@ from strew.protocol.records import Eviction
 from strew.security.access.tokens import FLEET_KEY_TOKEN, Record
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.identity import EVICTED_BACK_S
+from strew.security.issuers.admitted import admitted_by, machine_report
+from strew.security.members.protection import Protection
+from strew.security.members.trusting import Trusting
 from strew.security.vault import Vault
 from strew.tasks import in_thread
 

@@ -16,10 +16,10 @@ from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.content.reference import RECORD_NAMES
 from strew.errors import ConfigurationError, IntegrityError, StrewError
-from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.publication import Publication, Signature, is_withdrawn
+from strew.security.fleet_key import FleetKey
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.signed_records import SignedRecords
 from strew.security.trust.anchors import Anchor, PublicKey

@@ -6,9 +6,9 @@ which event has made them differ: a clock that was set, a full disk, a lost file
 
 The certificate has one of three sources. That of a command or a ticket stays as it is.
 
-    made by hand   strew.agent.trust.hand_made
-    enrolled       strew.agent.trust.enrolment
-    self-issued    strew.agent.trust.custody, in a tracker that has the authority
+    made by hand   strew.security.members.hand_made
+    enrolled       strew.security.members.enrolment
+    self-issued    strew.security.issuers.custody, in a tracker that has the authority
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from strew.tasks import in_thread, next_beat_when
 if TYPE_CHECKING:
     from cryptography import x509
 
-    from strew.agent.trust.protection import Protection
     from strew.security.certificates.pem import TlsBytes
+    from strew.security.members.protection import Protection
 
 LOOK_EVERY_S = 1.0
 """How often the identity is checked, which takes three `stat` calls. Higher: a replaced certificate

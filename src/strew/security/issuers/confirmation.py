@@ -2,8 +2,8 @@
 
 A tracker cannot tell a restored data folder or database from its own: a snapshot of a file system
 keeps even the inodes and their times. So it asks the machines that it knew at its start for the
-records that take access away (strew.agent.trust.revocations). Until one has answered, or none is
-expected back any more, it takes
+records that take access away (strew.security.issuers.revocations). Until one has answered, or none
+is expected back any more, it takes
 
 - no token but `admin.token`, and those that were made with it since the start;
 - nothing that publishes with a certificate alone, unless it comes from this machine.
@@ -24,7 +24,6 @@ from typing import Final
 from aiohttp import web
 
 from strew import clocks
-from strew.agent.trust.issuers import RecordKeeper
 from strew.api.formats.values import ACCESS, NodeReport
 from strew.api.server.gate import source_of
 from strew.content.reference import Address
@@ -35,6 +34,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol_number import MismatchError
 from strew.security.access.routes import PUBLISH, route_of
 from strew.security.access.tokens import FLEET_KEY_TOKEN
+from strew.security.members.issuers import RecordKeeper
 from strew.security.vault import Vault
 
 UNCONFIRMED: Final = (

@@ -6,17 +6,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from strew.agent.trust.admitted import keep_ephemeral
-from strew.agent.trust.custody import Custody
-from strew.agent.trust.eviction import CertificateEviction
-from strew.agent.trust.fellows import Fellows
-from strew.agent.trust.revocations import Revocations
 from strew.api.server.gate import Handler
 from strew.content.reference import Address
+from strew.security.issuers.admitted import keep_ephemeral
+from strew.security.issuers.custody import Custody
+from strew.security.issuers.eviction import CertificateEviction
+from strew.security.issuers.fellows import Fellows
+from strew.security.issuers.revocations import Revocations
 
 if TYPE_CHECKING:
     from strew.agent.member import MemberProcess
-    from strew.agent.trust.issuers import RecordKeeper
+    from strew.security.members.issuers import RecordKeeper
 
 
 class Duties:

@@ -11,9 +11,6 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
-from strew.agent.trust.admitted import admitted_by
-from strew.agent.trust.keeper import IdentityKeeper
-from strew.agent.trust.protection import Protection
 from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
 from strew.api.server.loop_turns import LoopTurns
@@ -22,14 +19,18 @@ from strew.errors import DiskError, NotFoundError, UsageError
 from strew.node import PublishedHere
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.security.access.tokens import FLEET_KEY_TOKEN, Record
+from strew.security.certificates.identity import USER_DIGITS, Certified
+from strew.security.issuers.admitted import admitted_by
+from strew.security.members.keeper import IdentityKeeper
+from strew.security.members.protection import Protection
 from strew.security.trust.anchors import PublicKey
 from strew.security.vault import Vault
 from strew.tasks import in_thread
 from strew.tracker.view.fleet import FleetView
 
 if TYPE_CHECKING:
-    from strew.agent.trust.custody import Custody
     from strew.security.certificates.holders import Holder
+    from strew.security.issuers.custody import Custody
 
 
 class Locking:
@@ -89,6 +90,8 @@ class Locking:
             )
         holders = await in_thread(admitted_by, custody.issuer)
         nodes = [*await self._fleet.deployments(self._clients), *self._fleet.away(returning=True)]
+        # a command with a token gets a new certificate by itself
+        nodes = [node for node in nodes if self._vault.record(node.id[:USER_DIGITS]) is None]
         shut_out = tuple(_cannot_follow(nodes, holders, self._peer))
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
@@ -139,7 +142,9 @@ def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> 
     """The machines that would not get a new authority now."""
     able = {holder.node for holder in holders}
     for node in nodes:
-        if node.id not in able and (node.machine is not None or node.away_s):
+        if node.id in able or (node.machine is None and not node.away_s):
+            continue
+        if not any(Certified(holder).owns(node.id) for holder in able):  # as its command's id
             name = (node.machine.name if node.machine is not None else "") or node.id[:12]
             yield ShutOut("machine", name, node.host, "has not enrolled: see its log")
     present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}

@@ -1,1 +1,0 @@
-"""Whom this process trusts: publishers' keys, its certificate, and evicted machines."""

@@ -1,0 +1,1 @@
+"""What a process does that has the authority of its fleet."""
