@@ -129,6 +129,7 @@ def test_every_answer_is_as_the_document_says(
         def check(case: Any) -> None:
             if row.op == "set-state" and isinstance(case.body, dict):
                 case.body["dry_run"] = True  # a lock would shut out all later requests
+            case.headers.pop("Authorization", None)  # a token would replace the certificate
             answer = case.call(base_url=base, session=session, headers=headers, timeout=PATIENCE_S)
             statuses.add(answer.status_code)
             fault = answer.status_code >= 500 and answer.status_code not in FAULTS_ALLOWED

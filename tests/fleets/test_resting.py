@@ -69,7 +69,7 @@ def test_offices_without_zones_are_quiet_again_after_a_push(virtual, nat):
     office = shop(nat=nat)
     fleet = at_rest(virtual, [office, office, shop(2, nat=nat)], at_home=1, has_zones=False)
     assert fleet.push("1", "--wait").last["nodes_done"] == 4
-    time.sleep(35)
+    time.sleep(60)  # until the connections of the start and of the push are closed
     traffic = fleet.idle_bytes_per_s(office, 60)
     assert traffic.total() < 2 * QUIET_BYTES_PER_S, traffic
     assert set(traffic) == {"open connections", "keep-alive"}

@@ -68,8 +68,8 @@ def test_the_fleet_of_the_readme_works_as_typed(tmp_path: Path) -> None:
 TROUBLED_FLEET = """
 machine 6 node-6
 machine 7 node-7
+export STREW_FLEET_KEY=$(printf '%064d' 7)
 run_on log.serve strew serve --listen 0.0.0.0:7300
-export STREW_FLEET_KEY=$HOME/.local/share/strew/serve/fleet.key
 key_of_serve=$(grep -oP 'ed25519:\\S+' log.serve)
 other_key=$(strew key new other.key | grep -oP 'ed25519:\\S+' | head -n 1)
 printf 'join = "10.0.0.1"\\nfollow = "app:*"\\ninto = "."\\ndata = "data"\\n' > node.toml

@@ -63,7 +63,8 @@ def test_the_tracker_first(upgrade: Upgrade, key: str) -> None:
     late.restart()  # a machine may boot with its old package
     if key != "set":  # else TLS refuses its certificate, whose authority the key's has replaced
         logs_mismatch(late)
-    assert readiness(late) == readiness(tracker) == "ready\n"  # so Kubernetes keeps its pace
+        assert readiness(late) == "ready\n"  # so Kubernetes keeps its pace
+    assert readiness(tracker) == "ready\n"
     assert len(re.findall("do not work together", tracker.running.errors)) == 1
     assert (active(early), active(late)) == ("3", "1") and belongings(late) == before
     upgraded(late)

@@ -10,9 +10,9 @@ import pytest
 from strew.agent.artifacts.retention.retention import CHECK_EVERY_S
 from strew.agent.artifacts.running import http_readers
 from strew.agent.artifacts.running.http_readers import COPIES_MAX, FINISH_S, IDLE_S, HttpReaders
-from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NoRoomError, NotFoundError
 from strew.lifecycle.holds import Hold, HoldKind
+from strew.net.ports.web import UNREAD_WITHIN_S
 from tests.agent.artifacts.http_reading import DATA, chunk, fetch, url_of
 from tests.agent.gossiping_fleet import push, serving, until, write
 from tests.support.keyrings import keyring_of
@@ -89,7 +89,7 @@ async def test_a_client_that_stops_reading_loses_its_hold(tmp_path):
         old = await first_version(origin, tmp_path, data=random.Random(2).randbytes(16 << 20))
         async with session.get(url_of(origin, old), ssl=keyring_of().client):
             await origin.tracker.withdraw("app:1")
-            await asyncio.sleep(PART_WITHIN_S + IDLE_S - 1)
+            await asyncio.sleep(UNREAD_WITHIN_S + IDLE_S - 1)
             assert origin.store.find(old)
             await until(lambda: not origin.store.find(old), within_s=2 * CHECK_EVERY_S)
 

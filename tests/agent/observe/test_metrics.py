@@ -18,11 +18,14 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from strew.agent.observe import metrics
+from strew.api.client.client import NodeClient
+from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.store.values import StoredArtifact
 from strew.telemetry import rows
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.discovery.announce.makers import announce
+from tests.support.keyrings import keyring_of
 from tests.support.machines import Fleet
 from tests.support.metrics import TABLE
 from tests.support.node_settings import settings_in
@@ -147,7 +150,8 @@ def test_a_transfer_is_counted_at_both_ends(tmp_path: Path) -> None:
 @pytest.mark.virtual
 async def test_a_node_that_left_without_the_newest_publication_is_missing(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
-        client = origin.clients.at(Address(*origin.address))
+        tls = Negotiator(keyring_of(announce(2).node))
+        client = NodeClient(origin.clients.session, Address(*origin.address), tls=tls)
         missing = partial(origin.metrics.registry.get_sample_value, "strew_tracker_nodes_missing")
         await client.announce(announce(2, follows=("app:*",)))
         await push(origin, write(tmp_path / "input/app", b"bytes"), "app:1")

@@ -13,6 +13,7 @@ from strew.api.client.negotiating import Negotiator
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
+from strew.security.certificates.authority import pin_of_authority
 from strew.security.certificates.holders import Holder
 from strew.security.certificates.holding import HeldCertificate
 from strew.security.key_files import new_signing_key
@@ -229,11 +230,12 @@ def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path
         one, two = fleet.tracker("one"), fleet.tracker("two")
         node = fleet.member("node", by=[two.at], follow="app:*")
         until(lambda: HeldCertificate(node.data).certified, "the node to enrol", WITHIN_S)
-        assert len({(each.data / "tls/ca.pem").read_text() for each in (one, two, node)}) == 1
+        authorities = (HeldCertificate(each.data).authority for each in (one, two, node))
+        assert len(set(map(pin_of_authority, authorities))) == 1  # the key makes several copies
         peer = node.node()["id"]
-        node.kill()
         (tmp_path / "copy").mkdir(mode=0o700)
         with closing(Database(database_url)) as database:
             holders = SharedHolders(tmp_path / "copy", database)
-            assert holders.get(peer) is not None
+            until(lambda: holders.get(peer), "the node to show its certificate", WITHIN_S)
+            node.kill()
             assert not holders.claim(Holder(peer, bytes(16), "", 0))

@@ -325,8 +325,8 @@ def program(name: str) -> str:
 
 def address_of(fleet: Fleet, machine: Machine) -> str:
     """Where the only file of app:1 can be had from this machine."""
-    (address,) = fleet.result("show", "app:1", "--url")["urls"]
-    return str(address).replace(fleet.at, f"127.0.0.1:{machine.port}")
+    (address,) = fleet.ask("show", "app:1", "--url", "--at", machine.at)["urls"]
+    return str(address)
 
 
 @pytest.fixture

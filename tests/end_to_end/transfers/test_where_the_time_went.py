@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import signal
+import time
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +37,11 @@ def test_a_transfer_is_recorded_shown_and_simulated_again(tmp_path: Path) -> Non
         for name in NAMES:
             fleet.node(name, "--rate", RATE)
         fleet.knows(*NAMES)
+        late = fleet.machines["three"].running.process
+        late.send_signal(signal.SIGSTOP)  # or the burst of the rate limit leaves no time to lose
         manifest = fleet.push(file, "app:1")
+        time.sleep(0.5)
+        late.send_signal(signal.SIGCONT)
         for name in NAMES:
             fleet.machines[name].done(manifest.id, within_s=90.0)
         report = report_at(fleet.api, manifest.id)

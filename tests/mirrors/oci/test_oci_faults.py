@@ -200,17 +200,19 @@ def test_skopeo_outlasts_a_rate_limit_as_it_does_without_a_mirror(
 def test_images_start_everywhere_while_the_registry_is_away(
     own: Site, tmp_path: Path, has_tracker: bool
 ) -> None:
-    """Also at nodes that never had them, and after all processes were restarted."""
+    """By digest also at nodes that never had them, and after all processes were restarted. No node
+    takes the word of another for a tag."""
     if has_tracker:
         own.fleet.tracker("tracker")
-    first, by_tag, by_digest = (own.node(name, "--oci-tag-ttl", "0") for name in "abc")
+    first, other, by_digest = (own.node(name, "--oci-tag-ttl", "0") for name in "abc")
     own.fleet.all_know()
     app = own.app(index(image(own.layer(), own.layer(1000))))
     skopeo, unknown = Skopeo(tmp_path / "skopeo"), own.app()
     pull(skopeo, first, app)
     stored(first, app)
     own.front.stop()
-    pull(skopeo, by_tag, app)
+    pull(skopeo, first, app)
+    assert request(other, app.paths[0]).status == 503
     with Containerd(tmp_path / "containerd") as containerd:
         pull(containerd, by_digest, app, pinned=True)
         assert statuses(first, unknown) == {503}
@@ -220,11 +222,10 @@ def test_images_start_everywhere_while_the_registry_is_away(
             process.start()
         late = own.node("late", "--oci-tag-ttl", "0")
         own.fleet.all_know()
-        pull(skopeo, first, app)
-        until(
-            lambda: statuses(late, app._replace(manifest=app.manifest.native)) == {200}, "reports"
-        )
-        pull(containerd, late, app)
+        pull(skopeo, first, app, pinned=True)
+        native = app._replace(manifest=app.manifest.native, tag=app.manifest.native.digest)
+        until(lambda: statuses(late, native) == {200}, "reports")
+        pull(containerd, late, app, pinned=True)
 
 
 @pytest.mark.slow
@@ -283,6 +284,7 @@ def test_an_image_starts_while_the_registry_hangs(own: Site, tmp_path: Path) -> 
     own.fleet.all_know()
     app, unknown, skopeo = own.app(), own.app(), Skopeo(tmp_path / "skopeo")
     pull(skopeo, first, app)
+    assert request(other, app.paths[0]).status == 200  # it must have resolved the tag itself
     with own.registry.frozen():
         pull(skopeo, other, app)
         assert request(other, unknown.paths[0]).status == 503

@@ -170,6 +170,7 @@ def test_what_is_held_is_refused_too_while_the_registry_is_away(site: Site) -> N
     app, unseen = held(site), held(site)
     for node, login in outsiders(site):
         request(node, app.paths[0], **(login.header if login else {}))
+    assert request(site.fleet.machines["own-2"], app.paths[0]).status == 200
     with site.front.away():
         for node, login in outsiders(site):
             for each in (app, unseen):

@@ -41,7 +41,7 @@ from strew.net.sockets.hosts import ALL_INTERFACES, own_host
 from strew.net.sockets.paths import is_own_address, min_rtt_s
 from strew.node import Moved, SeedsResolved
 from strew.node.resting import FleetWanted
-from strew.protocol.addresses import is_dialable, is_loopback, is_public
+from strew.protocol.addresses import is_dialable, is_loopback, is_public, parse_ip
 from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
 from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.protocol.zones import are_apart
@@ -279,7 +279,9 @@ class Gossiping:
         message = await _decode_exchange(body)
         require_certified(transport, message.sender.id)
         self._note_exchange(message)
-        self._compare_tokens(message, Address(message.sender.host, message.sender.port))
+        source = transport.get_extra_info("peername") if transport is not None else None
+        if source and parse_ip(source[0]) == parse_ip(message.sender.host):  # not from behind NAT
+            self._compare_tokens(message, Address(message.sender.host, message.sender.port))
         if len(self._responses) >= protocol.EXCHANGES_MAX:
             raise UnavailableError("too many exchanges at once; try again")
         token = next(self._tokens)

@@ -26,8 +26,9 @@ from strew.cli.checks.node import shares_in_its_site
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.access import Access
 from strew.client.connection import connected_to
-from strew.content.reference import Address
+from strew.content.reference import RECORD_NAMES, Address
 from strew.discovery.announce.address import is_behind_nat
+from strew.discovery.announce.patterns import name_of
 from strew.errors import DeniedError, ProtocolError, StrewError
 from strew.net.sockets.hosts import announced_hosts, first_host
 from strew.net.sockets.listening import datagram_socket, stream_sockets
@@ -69,10 +70,12 @@ def _trust(settings: Settings, trackers: Mapping[Address, ProbeReport]) -> Itera
     if not trackers or folder is None or _is_hidden(folder):
         return  # the data folder may have more trusted keys
     try:
-        trusted = {anchor.key.id for anchor in trusted_by(settings)}
+        anchors = trusted_by(settings)
     except StrewError as error:
         yield Finding("trust", "failed", error.message, error.hint or "restore the file")
         return
+    # a key that counts only for evictions and the like signs no version
+    trusted = {each.key.id for each in anchors if name_of(each.pattern) not in RECORD_NAMES}
     if not trusted:
         return  # it trusts the fleet key, or gets its keys when it joins
     trusts_one = any(report.signer in trusted for report in trackers.values())

@@ -293,7 +293,8 @@ async def _print_what_remains(
     for tracker in (machine for machine in machines if machine.tracker):
         out.warn(
             f"{one_line(machine_label(tracker))} still has the authority, the signing key and the "
-            "tokens, with which it can let itself in again: run 'strew lock --new-authority'"
+            "tokens, with which it can let itself in again: if the trackers share a database, "
+            "change its password; then run 'strew lock --new-authority'"
         )
     if last.turns and (not last.renews or await _has_missed_join(client, named, last)):
         lacks = "no record of the join" if last.renews else "no authority"

@@ -3,7 +3,7 @@
 A caller gets a manifest or a blob only after the registry has said that the caller's rights may
 read it, also if the fleet has it. Each node asks for that answer itself, so no other node has a say
 in what a tag stands for, or what is public. Its last answer is used while the registry is away.
-Without such an answer only public contents are served then.
+Without such an answer only public contents are served then, and only tags that were pushed.
 
 Contents are shared by digest, across repositories, but only among callers with the same kind of
 rights. So a manifest can admit its caller to the layers that it names: if it lies, that leads only
@@ -200,6 +200,8 @@ class Images:
         """The parts that may be read, by group, repository, kind and digest."""
         self._private: BoundedMap[Repository, float] = BoundedMap(REPOSITORIES_MAX)
         """Until when a program's login is tried first."""
+        self.pushed: BoundedMap[Image, str] = BoundedMap(REPOSITORIES_MAX)
+        """The digests that publishers have signed for tags, until the registry answers for them."""
         self._presence = Presence()
         self.lists = Lists(self._presence)
 
@@ -292,7 +294,15 @@ class Images:
                 )
         if not is_digest(reference):
             fresh_s = self._settings.oci_tag_ttl_s if fresh_s is None else fresh_s
-            found = await self._first(image, kind, rights, accept, fresh_s, {})
+            try:
+                found = await self._first(image, kind, rights, accept, fresh_s, {})
+            except UnavailableError as error:
+                if not is_outage(error):
+                    self.pushed.pop(image, None)
+                if (digest := self.pushed.get(image)) is None:
+                    raise
+                return await self.find(Image(repository, digest), kind, rights)
+            self.pushed.pop(image, None)
             self._admit(found)
             return found
         errors: dict[Rights, UnavailableError] = {}

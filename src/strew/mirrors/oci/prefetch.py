@@ -104,8 +104,9 @@ class Prefetcher:
 
     async def _find(self, image: Image, digest: str, rights: Sequence[Rights]) -> ImagePart:
         """The image by its digest. Its tag is looked up too, for pulls while the registry is away;
-        the fleet may remember it from before the push."""
+        this node may remember it from before the push."""
         if image.reference != digest:
+            self._images.pushed[image] = digest
             with suppress(UnavailableError):  # it may be deleted by now
                 found = await self._images.find(image, "manifests", rights)
                 if found.descriptor.digest != digest:

@@ -22,6 +22,7 @@ from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.net.encryption.scratch import scratch
 from strew.net.encryption.slice_cipher import Secrets
 from strew.net.sockets.countdown import Countdown
+from strew.net.sockets.paths import write_small
 from strew.security.certificates.identity import CERTIFIED, Certified, expiry_of
 from strew.security.certificates.refusals import refusal
 
@@ -149,7 +150,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
 
                 self._certified = certified_by_der(certificate)
         except ssl.SSLWantReadError:
-            self._flush()
+            write_small(self.raw, self._outgoing.read())
             return
         except ssl.SSLError as error:
             self._refuse(refusal(error, "peer") or UnavailableError(f"TLS failed: {error}"))
@@ -163,7 +164,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
             self._timer = self._loop.call_later(expiry_of(self._ssl) - clocks.unix_s(), self.abort)
         self.is_open = True
         self.on_open()
-        self._flush()
+        write_small(self.raw, self._outgoing.read())
         self._protocol.connection_made(self)
         self._pump()
 

@@ -166,6 +166,16 @@ def send_small(sock: socket.socket, host: str) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES)
 
 
+def write_small(transport: asyncio.Transport, data: bytes) -> None:
+    """Send data in small segments over an idle connection that may have large ones. A handshake
+    with certificates must pass a narrow path, because only a complete link detects one."""
+    for start in range(0, len(data), SEGMENT_BYTES):
+        if start and (sock := transport.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError):  # this sends what the kernel has held back
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        transport.write(data[start : start + SEGMENT_BYTES])
+
+
 class Paths:
     """Hosts that large packets do not reach."""
 
