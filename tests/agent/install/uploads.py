@@ -150,7 +150,6 @@ async def check_a_filling_origin(tmp_path: Path, has_tracker: bool) -> None:
         await pushed(origin, first, "app:1")
         await until(lambda: content(log) == b"1\n" and content(files[1]))
         assert one.trusting.records is not None
-        floors = list(one.trusting.records.floors())
 
         upload = await running.enter_async_context(uploading(origin, second, "app:2"))
         manifest, begun_s = upload.manifest, asyncio.get_running_loop().time()
@@ -160,7 +159,9 @@ async def check_a_filling_origin(tmp_path: Path, has_tracker: bool) -> None:
         await until(lambda: have(one, manifest) == have(two, manifest) == manifest.chunk_count)
         assert not one.trusting.admits(notice)
         assert [content(file) for file in files] == [content(first)] * 2
-        assert (content(log), list(one.trusting.records.floors())) == (b"1\n", floors)
+        assert content(log) == b"1\n"
+        floors = {floor.reference for floor in one.trusting.records.floors()}
+        assert "app:1" in floors and "app:2" not in floors  # that of the history may come late
         report = await upload.client.swarm(manifest.id)
         assert {node.state for node in report.nodes if node.id != origin.identity.node} <= {
             "fetching"

@@ -123,6 +123,7 @@ def test_another_user_than_before_hears_what_to_do(folder: Path) -> None:
     assert as_user(OWNER, lambda: refused(f"sudo chown -R {OWNER} {folder}")) == 0
 
 
+@pytest.mark.system
 @ROOT_ONLY
 def test_a_version_that_its_user_can_no_longer_reach_is_named(folder: Path) -> None:
     os.chown(folder, OWNER, OWNER)
