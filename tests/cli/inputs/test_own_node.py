@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -81,5 +82,6 @@ def test_a_node_neither_tells_nor_stores_its_key(fleet: Fleet, node: Machine) ->
         connection.connect(b"\0" + name)
         connection.sendall(b"x" * len(secret))
         assert connection.recv(1) == b""
-    files = [path for path in node.data.rglob("*") if path.is_file()]
-    assert not any(fleet.key.text.encode() in path.read_bytes() for path in files)
+    for path in filter(Path.is_file, node.data.rglob("*")):
+        with suppress(FileNotFoundError):  # the running node renames what it has saved
+            assert fleet.key.text.encode() not in path.read_bytes(), path
