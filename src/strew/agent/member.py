@@ -33,7 +33,7 @@ from strew.api.server.gate import Guard, Handler
 from strew.content.reference import Address
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.gossip import Evicted
-from strew.errors import StrewError
+from strew.errors import DeniedError, StrewError
 from strew.logs import Logger
 from strew.node import FollowsChanged, PublishedHere
 from strew.protocol.messages import PeerId, Retiring
@@ -282,6 +282,9 @@ class MemberProcess(OriginProcess, ABC):
         self.tell(Evicted(peer, int(until_s * 1000)))
         self._drop(peer)
         self._key_rotation.review()
+        is_own = peer == self.identity.node and self.issuer is not None and self.hand_made is None
+        if is_own and not self.trackers.refused.done():  # it would go on giving out tokens
+            self.trackers.refused.set_result(DeniedError("this tracker was evicted from its fleet"))
 
     def _drop(self, peer: PeerId) -> None:
         """Take an evicted machine out of the view of the fleet."""
@@ -316,6 +319,8 @@ class MemberProcess(OriginProcess, ABC):
 
     async def _start_tasks(self) -> None:
         await self.saved_names.load(self.names)
+        if self.hand_made is not None and (error := self.keeper.eviction()) is not None:
+            raise error  # it has the shared key, so gossip would take it for a member
         self._key_rotation.start()
         keep = self.driver.keep
         keep("names", self.saved_names.keep)

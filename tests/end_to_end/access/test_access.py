@@ -165,3 +165,5 @@ def test_an_evicted_tracker_is_said_to_keep_the_secrets(virtual: World) -> None:
     assert machines(first)["second"]["tracker"]
     text = first.printed("evict", "second")
     assert "still has the authority" in text and "strew lock --new-authority" in text
+    assert second.service.wait(10) == 6 and second.said("evicted from its fleet")
+    assert "evicted" in second.printed("serve", f"--data={second.data}", code=6)

@@ -179,3 +179,9 @@ def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
     time.sleep(10)
     assert [level for level, _ in findings(node, "ready")] == ["failed", "failed"]
     assert "evicted from its fleet" in "".join(node.service.stderr.lines)
+    node.stop()
+    words = ("node", f"--join={FIRST}", f"--data={node.data}", "--listen=0.0.0.0:7300")
+    trust = f"--trust={publisher_key(first.data).public.text}"
+    said = node.printed(*words, trust, "--follow=secret-app:*", "--into=in", code=6)
+    assert "evicted from its fleet" in said
+    assert first.result("status")["away_nodes"] == []

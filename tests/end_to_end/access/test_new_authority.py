@@ -67,8 +67,7 @@ def test_a_new_authority_keeps_all_members_and_shuts_out_a_stolen_tracker(
     first.admin("lock", "--new-authority")
     time.sleep(70)
     assert stolen == authority_of(second) != authority_of(first) == authority_of(one)
-    assert not hears(key, one)
-    second.stop()
+    assert not hears(key, one) and second.service.wait(1) == 6
     for name in ("node.id", "evicted", "names.json", "tracker.sqlite"):  # it issues itself a new id
         (second.data / name).unlink(missing_ok=True)
     shutil.rmtree(second.data / "tls")

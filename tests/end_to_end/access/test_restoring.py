@@ -3,6 +3,7 @@ strew's entry point, in the virtual world."""
 
 import shutil
 import time
+from itertools import permutations
 
 import pytest
 
@@ -12,7 +13,8 @@ from tests.end_to_end.access.enrolling import DAY_S, TRACKER, Computer, skip, st
 from tests.end_to_end.access.enrolling import computers as computers
 from tests.end_to_end.access.hosts import joined
 from tests.support.keyrings import KEY
-from tests.support.virtual_hosts import Host
+from tests.support.processes import until
+from tests.support.virtual_hosts import FIRST, Host
 from tests.virtual.machines import Site
 from tests.virtual.world import World
 
@@ -236,3 +238,28 @@ def test_a_restored_tracker_gets_its_later_versions_back(virtual: World) -> None
     one.stop()
     tracker.result("get", "secret-app:1", "-o", "copy")
     assert (tracker.home / "copy").read_bytes() == (one.into / "secret-file").read_bytes()
+
+
+@pytest.mark.slow
+def test_commands_pass_a_tracker_that_takes_no_tokens_and_machines_wait(virtual: World) -> None:
+    """The first tracker cannot reach its only node, or the second tracker."""
+    first = Host(virtual, "first").start("serve")
+    second = Host(virtual, "second", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
+    second.start("serve", f"--join={FIRST}")
+    both = f"{FIRST},{second.machine.host}:7300"
+    one = joined(first, "a", f"--join={both}")
+    laptop = Host(virtual, "laptop", STREW_TOKEN=first.token("read"))
+    new = Host(virtual, "new", STREW_JOIN_TOKEN=first.token("join"))
+    time.sleep(10)
+    first.stop()
+    virtual.network.cuts = [
+        pair for host in (second, one) for pair in permutations((first.machine, host.machine))
+    ]
+    first.start()
+    assert [laptop.run("ls", f"--at={at}").code for at in (FIRST, both)] == [5, 0]
+    joining = new.spawn("node", f"--join={FIRST}", f"--data={new.data}")
+    time.sleep(20)
+    assert joining.is_alive and not HeldCertificate(new.data).certified
+    virtual.network.cuts = []
+    virtual.network.changed()
+    until(lambda: HeldCertificate(new.data).certified, "the machine to join", 60)

@@ -224,6 +224,25 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
 
 @pytest.mark.system
 @pytest.mark.real
+@pytest.mark.guard("A replaced authority is refused")
+def test_an_evicted_tracker_does_not_start_on_its_database(
+    database_url: str, tmp_path: Path
+) -> None:
+    with Fleet(tmp_path, empty=True) as fleet:
+        fleet.env["STREW_STATE"] = database_url
+        one, two = fleet.tracker("one"), fleet.tracker("two")
+        peer, own = two.node()["id"], ("--at", one.at, "--data", str(one.data))
+        assert two.running.stop() == 0
+        before = (two.data / "authority.key").read_bytes()
+        fleet.ask("lock", "--force", *own)
+        fleet.ask("evict", "--off", peer, *own)
+        done = fleet.call("serve", "--data", str(two.data), "--listen", two.at)
+        assert done.code == 6 and "evicted" in done.final["message"]
+        assert (two.data / "authority.key").read_bytes() == before
+
+
+@pytest.mark.system
+@pytest.mark.real
 def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path: Path) -> None:
     with Fleet(tmp_path, empty=True) as fleet:
         fleet.env["STREW_STATE"] = database_url

@@ -7,7 +7,7 @@ the next one is asked too, and the first answer counts, as RFC 8305 does it for 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Container, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -43,19 +43,19 @@ class TrackerChoice:
         self._choosing = asyncio.Lock()
         self.present = clients[0]
 
-    async def choose(self) -> None:
+    async def choose(self, without: Container[NodeClient] = ()) -> None:
         """Switch to the first tracker that answers; the present one has a head start. Raises
         UnavailableError if none does."""
-        others = [client for client in self._clients if client is not self.present]
-        self.present = await _first_to_answer([self.present, *others])
+        ordered = dict.fromkeys((self.present, *self._clients))
+        self.present = await _first_to_answer([each for each in ordered if each not in without])
 
-    async def leave(self, silent: NodeClient) -> bool:
+    async def leave(self, silent: NodeClient, without: Container[NodeClient] = ()) -> bool:
         """Choose a tracker again, because `silent` gave no answer. Returns whether another one is
         asked now."""
         async with self._choosing:
             if self.present is silent:
                 with suppress(StrewError):
-                    await self.choose()
+                    await self.choose(without)
             return self.present is not silent
 
 
@@ -81,14 +81,17 @@ class FailoverClient(NodeClient):
 
     async def _at_present(self, ask: Callable[[NodeClient], Coroutine[Any, Any, _T]]) -> _T:
         """The answer of the present tracker, or of the next one if that dies."""
+        refusing: list[NodeClient] = []  # these may say that they are ready
         while True:
             tracker = self.trackers.present
             if self._bound_to not in (None, tracker):
                 raise MovedError(f"tracker {self.address} does not answer any more")
             try:
                 return await self._while_answering(tracker, ask(tracker))
-            except (NoAnswerError, DatabaseAwayError, CutOffError):  # others may be able to
-                if not await self.trackers.leave(tracker):
+            except (NoAnswerError, DatabaseAwayError, CutOffError) as error:
+                if isinstance(error, CutOffError):
+                    refusing.append(tracker)
+                if not await self.trackers.leave(tracker, refusing):
                     raise
 
     async def _while_answering(self, tracker: NodeClient, exchange: Coroutine[Any, Any, _T]) -> _T:

@@ -294,7 +294,7 @@ def _share_secrets(settings: Settings, database: Database | None) -> None:
         makers[PUBLISHER_FILE] = partial(publisher_key, folder)
     if settings.tls_cert is None and settings.tls_issuer is None:
         makers[AUTHORITY_FILE] = partial(make_authority, folder, key)
-    share_keys(database, folder, makers, key)
+    share_keys(database, folder, peer_id_in(folder), makers, key)
 
 
 def _print_welcome(

@@ -114,6 +114,9 @@ class CertificateHolders:
         with self._lock:
             return list(self._holders.values())
 
+    def shut_out(self, tracker: str) -> None:
+        """Keep an evicted tracker from starting with what the others share."""
+
     def beside(self, node: str) -> list[str]:
         """The other ids that were last seen at the address of this one, the newest first."""
         holders = CertificateHolders.all(self)  # those that this tracker has seen

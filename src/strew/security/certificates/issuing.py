@@ -92,7 +92,12 @@ class Issuer:
     ) -> None:
         """Give this tracker a new certificate, in memory. Raises DeniedError if it was evicted, and
         DiskError if it has no key yet and cannot save one."""
-        self._refuse_evicted(node)
+        if self.is_evicted(node):
+            raise DeniedError(
+                "this tracker was evicted from its fleet",
+                hint="to let it in again, start it with a new data folder, and the token of "
+                "'strew token new --role join --tracker'",
+            )
         public = applicant_in(request_of(holding.key())).public
         key, known = digest_of(public), self.holders.get_here(node)
         holder = known if known is not None and known.key == key else Holder(node, key, zone, 0)

@@ -110,6 +110,8 @@ class CertificateEviction:
             return await self._evict_all(request, [] if request.alone else came, report)
         is_known = holder is not None or token is not None or evictions.has(request.peer)
         if not request.dry_run:
+            if issuer is not None and holder is not None and holder.is_tracker:
+                await in_thread(issuer.holders.shut_out, holder.node)
             await self._evict({request.peer: request.name}, for_good=holder is not None)
         beside = await in_thread(self._beside, issuer, holder) if issuer and holder else ()
         return replace(

@@ -153,6 +153,14 @@ class IdentityKeeper:
             return 0.0
         return self._retired[1] - clocks.monotonic_s() + self._spread_s() + 3 * LOOK_EVERY_S
 
+    def eviction(self) -> DeniedError | None:
+        """The error of a process that knows that its certificate was evicted."""
+        own = self.source.certificate if self.source is not None else None
+        if own is None or not self._protection.evictions.rejects(own):
+            return None
+        hint = "it needs a new certificate, or a new join token"
+        return DeniedError("this machine was evicted from its fleet", hint=hint)
+
     def obstacle(self) -> StrewError | None:
         """Why the process cannot take part in its fleet now; None if it can."""
         if self.source is None:
@@ -163,9 +171,8 @@ class IdentityKeeper:
         if own is None or self._presented is None:
             hint = "start it with a join token: 'strew token new --role join'"
             return refusal or DeniedError("this machine has no certificate", hint=hint)
-        if self._protection.evictions.rejects(own):
-            hint = "it needs a new certificate, or a new join token"
-            return DeniedError("this machine was evicted from its fleet", hint=hint)
+        if (eviction := self.eviction()) is not None:
+            return eviction
         if is_valid(own, clocks.utc_now()):
             return None
         if refusal is None or clocks.utc_now() < own.not_valid_before_utc:

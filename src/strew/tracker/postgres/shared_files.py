@@ -15,7 +15,14 @@ from typing import Final
 
 import msgspec
 
-from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, NotFoundError, StrewError
+from strew.errors import (
+    ConfigurationError,
+    DatabaseAwayError,
+    DeniedError,
+    DiskError,
+    NotFoundError,
+    StrewError,
+)
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
@@ -47,6 +54,9 @@ RECORDINGS: Final = "recordings"
 
 FLEET: Final = "fleet"
 """The row with the fingerprint of the fleet key."""
+
+EVICTED: Final = "evicted/"
+"""The start of the row of an evicted tracker. One that was off learns of its eviction only here."""
 
 AUDIT_LINES_MAX: Final = 1_000_000
 """Lines of the audit log in the database, some 200 MB; the oldest are deleted."""
@@ -84,14 +94,21 @@ def changing_files(database: Database) -> Iterator[Cursor]:
 def share_keys(
     database: Database,
     folder: Path,
+    node: str,
     makers: Mapping[str, Callable[[], object]],
     key: FleetKey | None,
 ) -> None:
-    """Make the key files in `folder` those of all trackers. `makers` make each file by its name if
-    it is missing. `key` is the operator's. Raises ConfigurationError if the database belongs to
-    another fleet, or a file differs; DatabaseAwayError at the first start."""
+    """Make the key files in the `folder` of the tracker `node` those of all trackers. `makers` make
+    each file by its name if it is missing. `key` is the operator's. Raises ConfigurationError if
+    the database belongs to another fleet, or a file differs; DeniedError if the tracker was
+    evicted; DatabaseAwayError at the first start."""
     try:
         with changing_files(database) as cursor:
+            if stored_file(cursor, EVICTED + node) is not None:
+                raise DeniedError(
+                    "this tracker was evicted from its fleet",
+                    hint="to let it in again, start it with a new data folder",
+                )
             if key is not None:
                 _require_key(cursor, key)
             for name, make in makers.items():
@@ -255,6 +272,10 @@ class SharedHolders(CertificateHolders):
             shared = [holder_decoder.decode(bytes(row[0])) for row in cursor.fetchall()]
         holders = {holder.node: holder for holder in (*super().all(), *shared)}
         return sorted(holders.values(), key=lambda holder: holder.at_ms)
+
+    def shut_out(self, tracker: str) -> None:
+        with changing_files(self._database) as cursor:
+            store_file(cursor, EVICTED + tracker, b"")
 
     def drop(self, nodes: Iterable[str]) -> None:
         if nodes := list(nodes):
