@@ -367,10 +367,10 @@ class Resting:
 
     def _is_busy(self, peer: PeerId) -> bool:
         """Whether the link to a peer must stay open: either end lacks chunks, or the peer has
-        dialled again at once, which costs more than an open link."""
-        link = self._links[peer]
-        is_back = link.since_s < self._closed_s.get(peer, -math.inf) + IDLE_S
-        if is_back and not link.dialled:
+        dialled again at once without a new transfer, which costs more than an open link."""
+        link, closed_s = self._links[peer], self._closed_s.get(peer, -math.inf)
+        is_back = link.since_s < closed_s + IDLE_S and not link.dialled
+        if is_back and all(part.opened_s < closed_s for part in self._parts):
             return True
         for part in self._parts:
             neighbour = part.swarm.neighbours.get(peer)
