@@ -19,7 +19,7 @@ from strew.swarm.pull.zone_share import ZoneShare
 from strew.swarm.state.incoming import Delivery
 from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.state import FEW_CHUNKS, SwarmState
-from strew.swarm.state.timing import REQUEST, SECOND_REQUEST
+from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TIMED_MIN
 from strew.telemetry.protocol import Downlink
 
 CREDIT_DEFAULT = 3
@@ -430,9 +430,11 @@ class Pull:
         return max(own_s or state.arrival_pace.seconds(length_bytes), state.hop.seconds)
 
     def _arrival_timeout_s(self, index: int) -> float:
-        """The time after which an arriving chunk is late."""
+        """The time after which an arriving chunk is late. Chunks of streams are not timed one by
+        one, so the time of a hop stands in for enough of them."""
         pace, at_once = self._state.arrival_pace, self._incoming.arrival_count
-        if not pace.known:
+        has_streamed = self._state.streamed_bytes >= TIMED_MIN * self._state.average_bytes
+        if not (pace.known or has_streamed):
             return max(self._stall_max_s * max(1, at_once), self._state.hop.silence_s)
         expected_s = max(pace.seconds(self._state.lengths[index], at_once), self._state.hop.seconds)
         longest_s = max(self._stall_max_s, SECOND_REQUEST.seconds(expected_s))
