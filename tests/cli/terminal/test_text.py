@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+import unicodedata
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,7 @@ from strew.cli.terminal.text import (
 )
 from strew.cli.top.fullscreen import text_of
 from strew.client.output.listener import TransferState
-from strew.client.output.text import clean, one_line
+from strew.client.output.text import one_line
 from strew.logs import Logger
 from strew.settings.config import load
 
@@ -40,7 +41,8 @@ HOSTILE = (
 
 
 def is_harmless(text: str) -> bool:
-    return text == clean(text)
+    """Judge by Unicode's categories, as a comparison with `clean` would hold whatever that does."""
+    return {"Cc", "Cf", "Zl", "Zp"}.isdisjoint(map(unicodedata.category, text))
 
 
 @pytest.mark.parametrize("text", HOSTILE)
