@@ -110,6 +110,23 @@ async def test_what_somebody_asks_for_stays_in_the_store_unless_a_name_wants_it(
 
 
 @pytest.mark.guard("Only followed names are installed")
+async def test_a_trusted_name_that_is_not_followed_is_not_installed(tmp_path: Path) -> None:
+    into = tmp_path / "into"
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into) as node,
+    ):
+        other = publish(origin, write(tmp_path / "1/other", EVIL), "other:1").artifact
+        publish(origin, write(tmp_path / "1/app", GOOD), "app:1")
+        await until(lambda: content(into / "app") == GOOD)
+        await until(lambda: node.names.index().has_artifact(other))
+        assert await ask(node, other, install=True) == 403
+        assert await ask(node, other, sources=[origin.address]) == 202
+        await until(lambda: is_held(node, other))
+        assert [path.name for path in into.iterdir() if path.is_file()] == ["app"]
+
+
+@pytest.mark.guard("Only followed names are installed")
 async def test_a_node_that_follows_nothing_installs_nothing(tmp_path: Path) -> None:
     async with member(tmp_path / "origin") as origin, member(tmp_path / "node", origin) as node:
         artifact = publish(origin, write(tmp_path / "1/app", GOOD), "app:1").artifact
