@@ -1,6 +1,7 @@
 """The text of tickets, and `strew share` with `strew get`."""
 
 import io
+import json
 import random
 import re
 import subprocess
@@ -18,7 +19,10 @@ from strew.content.digest import ArtifactId
 from strew.errors import UsageError, quoted, without_credentials
 from strew.security.fleet_key import FleetKey
 from strew.store.disk import DiskStore
+from tests.support.capture import captured as captured
 from tests.support.processes import Running, call, environment, run, until
+from tests.support.virtual_hosts import FIRST, Host
+from tests.virtual.world import World
 
 TICKET = Ticket(
     FleetKey(random.Random(1).randbytes(32)),
@@ -198,6 +202,28 @@ def test_share_and_get(tmp_path: Path, flags: tuple[str, ...]) -> None:
     assert not list((tmp_path / "tmp").iterdir())
     late = run("get", ticket, "-o", "late", "--json", env=env, cwd=tmp_path)
     assert late.code == 5 and "cannot reach the machine that shares it" in late.final["message"]
+
+
+@pytest.mark.slow
+@pytest.mark.guard("Files travel inside TLS 1.3")
+@pytest.mark.virtual
+@pytest.mark.parametrize("flags", [(), ("--no-tls",)], ids=["encrypted", "plain"])
+def test_a_capture_has_the_chunks_only_with_no_tls_and_never_the_names(
+    virtual: World, captured: bytearray, flags: tuple[str, ...]
+) -> None:
+    sharer, getter = Host(virtual, "sharer"), Host(virtual, "getter")
+    weights = random.Random(5).randbytes(300_000)
+    (sharer.home / "confidential").write_bytes(weights)
+    share = sharer.spawn("share", "confidential", f"--listen={FIRST}", "--json", *flags)
+    until(lambda: sharer.said(PREFIX), "the ticket")
+    ticket = next(json.loads(line)["ticket"] for line in sharer.lines if PREFIX in line)
+    getter.result("get", ticket, "-o", "copy")
+    share.terminate()
+    assert share.wait(60) == 0
+    assert (getter.home / "copy").read_bytes() == weights
+    assert len(captured) > len(weights) and b"confidential" not in captured
+    samples = (weights[start : start + 32] for start in range(0, len(weights), 10_000))
+    assert any(sample in captured for sample in samples) == bool(flags)
 
 
 @pytest.mark.slow

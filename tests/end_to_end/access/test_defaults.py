@@ -8,21 +8,12 @@ import time
 import pytest
 
 from tests.end_to_end.access.hosts import get, joined
+from tests.support.capture import captured as captured
 from tests.support.processes import until
 from tests.support.virtual_hosts import CONTENT, FIRST, KEY, Host, started, with_key
-from tests.virtual.network import Endpoint
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
-
-
-@pytest.fixture
-def captured(virtual: World, monkeypatch: pytest.MonkeyPatch) -> bytearray:
-    """All that TCP and UDP carry."""
-    seen, receive, send = bytearray(), Endpoint._receive, virtual.network.send_datagram
-    monkeypatch.setattr(Endpoint, "_receive", lambda e, data: (seen.extend(data), receive(e, data)))
-    virtual.network.send_datagram = lambda e, data, to: (seen.extend(data), send(e, data, to))
-    return seen
 
 
 @pytest.mark.slow

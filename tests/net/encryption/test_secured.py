@@ -190,6 +190,7 @@ async def test_bytes_that_are_no_tls_end_the_connection(
     writer.close()
 
 
+@pytest.mark.guard("A new fleet encrypts", "Files travel inside TLS 1.3")
 async def test_tls_1_2_is_refused(high: Station, issuer: Issuer) -> None:
     files = issuer.files("old")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
