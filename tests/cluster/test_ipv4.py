@@ -196,7 +196,7 @@ def test_a_release_is_upgraded(
     assert all_have(cluster, "tool", V8)
 
     assert release.strew("--version") != version
-    with pytest.raises(AssertionError, match="exit code 6"):
+    with pytest.raises(AssertionError, match="does not accept this fleet key"):
         release.push_from_outside(make_file(tmp_path / "bad", 1000), "tool:2", key=key)
     assert release.node_ids() == ids
     for pod in release.pods().values():
@@ -466,7 +466,7 @@ def test_a_key_counts_until_it_leaves_the_values_and_its_return_shuts_nobody_out
     ids = release.node_ids()
     release.upgrade({"locked": True})
     release.roll_back()
-    with pytest.raises(AssertionError, match="exit code 6"):
+    with pytest.raises(AssertionError, match="does not accept this fleet key"):
         release.push_from_outside(file, "model:v8", key=KEY)
     release.apply(VOLUMES)
     assert release.node_ids() == ids
