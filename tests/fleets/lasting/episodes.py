@@ -106,7 +106,7 @@ class Episodes:
                 stack.enter_context(self._days.off(machine))
             self._people.insist(tracker, *words)
             self._checker.all_work("a new authority")
-            self._days.run(2)  # the old one counts for a minute
+            self._days.run(2)
         self._people.key_counts = False
         self._backups.clear()  # "make a new backup of the tracker"
         self._check("a new authority")

@@ -314,6 +314,8 @@ class Trackers:
             self._driver.tell(AnnounceFailed(action.tracker, error.message))
             if isinstance(error, DeniedError):
                 await self._on_denied(action.tracker, error)
+            elif isinstance(error, NotFoundError) and not self._admitted:
+                self.is_denied = False  # without a tracker, this is the only answer of a member
             elif isinstance(error, ProtocolError) and action.tracker not in self._foreign:
                 self._foreign.add(action.tracker)
                 _log.warning("cannot join, trying again", reason=error.message, remedy=error.hint)
