@@ -114,7 +114,8 @@ async def connected_to_signer(
         connecting = connected(msgspec.structs.replace(settings, at=issuers), waits=waits)
         try:
             issuer = await stack.enter_async_context(connecting)
-            await _greet(issuer)
+            if waits is None:  # else it has answered, and later steps wait for it
+                await _greet(issuer)
         except NoAnswerError as error:
             raise no_issuer(client.address, error) from None
         yield issuer
