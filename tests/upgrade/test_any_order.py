@@ -99,12 +99,14 @@ def one_of_two_first(upgrade: Upgrade, first: Machine, second: Machine) -> None:
     early, late = upgrade.node("early", first, second), upgrade.node("late", second, first)
     upgrade.begin(first, (early, late))
     upgraded(first)
-    assert upgrade.join_token(first)  # the role and the chart ask for one now
+    token = upgrade.join_token(first)  # the role and the chart ask for one now
     if "--state" in first.flags:  # the chart replaces the other tracker only after this
         until(lambda: readiness(first) == "ready\n", "the tracker to be ready beside the other")
     else:
         done = upgrade.push(first, "9")
         assert done.final["code"] == CutOffError.code and MISMATCH.search(done.out), done.out
+        done = upgrade.run(first, "token", "revoke", token[:16], "--data", str(first.data))
+        assert done.code == 5 and f"tracker {second.at} still accepts it" in done.out, done.out
     upgraded(early)
 
     until(lambda: early.port in first.nodes(), "the node to find its tracker")

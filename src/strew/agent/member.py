@@ -311,6 +311,11 @@ class MemberProcess(OriginProcess, ABC):
         return Membership(self.admits, incarnation, limited=limited)
 
     async def _load(self) -> None:
+        if self.hand_made is not None:  # it has the shared key, so gossip would let it back in
+            for record in await self.saved_names.evictions_of(self.identity.node):
+                self.protection.evictions.add(self.identity.node, record.published_s)
+            if (error := self.keeper.eviction()) is not None:
+                raise error
         await self._network.links.priorities.load()
         await self._key_rotation.load()
 
@@ -319,8 +324,6 @@ class MemberProcess(OriginProcess, ABC):
 
     async def _start_tasks(self) -> None:
         await self.saved_names.load(self.names)
-        if self.hand_made is not None and (error := self.keeper.eviction()) is not None:
-            raise error  # it has the shared key, so gossip would take it for a member
         self._key_rotation.start()
         keep = self.driver.keep
         keep("names", self.saved_names.keep)

@@ -16,7 +16,7 @@ from contextlib import (
 )
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 import aiohttp
 import msgspec
@@ -49,9 +49,13 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.client.output.listener import Listener
     from strew.security.members.trusting import Trusting
+_T = TypeVar("_T")
 
-Patience = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
-"""Repeats a greeting until it is answered, or gives up; see strew.client.fleet.patience."""
+
+class Patience(Protocol):
+    """Repeats a request until it is answered, or gives up; see strew.client.fleet.patience."""
+
+    def __call__(self, request: Callable[[], Awaitable[_T]], /) -> Awaitable[_T]: ...
 
 
 class Found(NamedTuple):
@@ -106,7 +110,8 @@ async def connected_to_signer(
     """`connected` for a command that changes names. It goes on to an issuer, unless the process at
     --at signs or the command does. Raises NoAnswerError if no issuer answers."""
     async with connected(settings, waits=waits) as client:
-        issuers = () if settings.sign_with else await client.issuers(unless_it_signs=True)
+        ask = partial(client.issuers, unless_it_signs=True)
+        issuers = () if settings.sign_with else await (waits(ask) if waits else ask())
         if not issuers:
             yield client
             return
@@ -145,6 +150,10 @@ async def at_issuer(found: Configuration) -> Configuration:
     settings = found.settings
     address = settings.at[0] if len(settings.at) == 1 else await _answering(settings, settings.at)
     try:
+        if settings.token and len(settings.at) > 1:  # that one may take no tokens yet
+            async with connected(settings) as client:
+                await client.node()
+                address = client.address
         async with connected_to(settings, address) as client:
             issuers = await client.issuers()
     except (ConfigurationError, DeniedError):  # the command's own request says what it needs

@@ -167,3 +167,15 @@ def test_an_evicted_tracker_is_said_to_keep_the_secrets(virtual: World) -> None:
     assert "still has the authority" in text and "strew lock --new-authority" in text
     assert second.service.wait(10) == 6 and second.said("evicted from its fleet")
     assert "evicted" in second.printed("serve", f"--data={second.data}", code=6)
+
+
+def test_a_tracker_that_was_off_at_its_eviction_says_so(virtual: World) -> None:
+    first = serving(virtual)
+    second = Host(virtual, "second", STREW_JOIN_TOKEN=first.token("join", "--tracker"))
+    second.start("serve", f"--join={FIRST}")
+    time.sleep(5)
+    second.stop()
+    first.result("evict", "second")
+    second.start()
+    time.sleep(10)
+    assert second.said("this tracker was evicted from its fleet")

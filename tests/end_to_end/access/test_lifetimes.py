@@ -184,4 +184,5 @@ def test_a_hand_made_certificate_and_its_ca_are_announced(world: World) -> None:
     trust = f"--trust={publisher_key(first.data).public.text}"
     said = node.printed(*words, trust, "--follow=secret-app:*", "--into=in", code=6)
     assert "evicted from its fleet" in said
+    time.sleep(40)
     assert first.result("status")["away_nodes"] == []

@@ -249,6 +249,7 @@ def test_commands_pass_a_tracker_that_takes_no_tokens_and_machines_wait(virtual:
     both = f"{FIRST},{second.machine.host}:7300"
     one = joined(first, "a", f"--join={both}")
     laptop = Host(virtual, "laptop", STREW_TOKEN=first.token("read"))
+    admin = first.token("admin")
     new = Host(virtual, "new", STREW_JOIN_TOKEN=first.token("join"))
     time.sleep(10)
     first.stop()
@@ -257,6 +258,7 @@ def test_commands_pass_a_tracker_that_takes_no_tokens_and_machines_wait(virtual:
     ]
     first.start()
     assert [laptop.run("ls", f"--at={at}").code for at in (FIRST, both)] == [5, 0]
+    assert laptop.run("token", "ls", f"--at={both}", STREW_TOKEN=admin).code == 0
     joining = new.spawn("node", f"--join={FIRST}", f"--data={new.data}")
     time.sleep(20)
     assert joining.is_alive and not HeldCertificate(new.data).certified

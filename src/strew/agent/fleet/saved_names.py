@@ -16,7 +16,10 @@ from strew.api.server.loop_turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
+from strew.protocol.envelope import reference_for
 from strew.protocol.name_index import rank
+from strew.protocol.publication import Publication
+from strew.protocol.records import Eviction
 from strew.security.members.trusting import Trusting
 from strew.store.system.saved import NeededFile
 from strew.tasks import in_thread, next_beat
@@ -58,6 +61,12 @@ class SavedNames:
                 self._driver.tell(Remembered(record, ()))
             await pace.step()
         self._is_loaded = True
+
+    async def evictions_of(self, peer: str) -> list[Publication]:
+        """The saved records that evict a peer, for a process that has not joined its fleet yet."""
+        reference, saved = reference_for(Eviction, peer), await in_thread(self._file.load) or []
+        records = (named.publication for named in saved if named.publication.reference == reference)
+        return list(filter(self._trusting.admits, records))
 
     async def keep(self) -> None:
         """Save new names every SAVE_EVERY_S, until cancelled."""

@@ -93,11 +93,7 @@ class Issuer:
         """Give this tracker a new certificate, in memory. Raises DeniedError if it was evicted, and
         DiskError if it has no key yet and cannot save one."""
         if self.is_evicted(node):
-            raise DeniedError(
-                "this tracker was evicted from its fleet",
-                hint="to let it in again, start it with a new data folder, and the token of "
-                "'strew token new --role join --tracker'",
-            )
+            raise evicted_tracker()
         public = applicant_in(request_of(holding.key())).public
         key, known = digest_of(public), self.holders.get_here(node)
         holder = known if known is not None and known.key == key else Holder(node, key, zone, 0)
@@ -346,6 +342,15 @@ def issue_by_key(
         certified, public, (NODE_HOST, *LOOPBACK_HOSTS, *hosts), clocks.utc_now()
     )
     holding.take(own, pem_of(authority.certificate))
+
+
+def evicted_tracker() -> DeniedError:
+    """The error of a tracker that has learned of its own eviction."""
+    return DeniedError(
+        "this tracker was evicted from its fleet",
+        hint="to let it in again, start it with a new data folder, and the token of "
+        "'strew token new --role join --tracker'",
+    )
 
 
 def _not_enrolled() -> NotFoundError:

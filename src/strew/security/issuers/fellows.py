@@ -47,11 +47,12 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.protocol.records import Issuing, Revocation, Spent
+from strew.protocol_number import MismatchError
 from strew.security.access.joining import COPY_HELD_S, Cursor, FellowRequest
 from strew.security.certificates import copying
 from strew.security.certificates.authority import Applicant, Authority, digest_of, signer_in
 from strew.security.certificates.holders import Holder
-from strew.security.certificates.issuing import Issuer
+from strew.security.certificates.issuing import Issuer, evicted_tracker
 from strew.security.certificates.uses import TokenUse
 from strew.security.issuers.custody import Custody
 from strew.security.issuers.grants import SETTLE_WITHIN_S, SILENT_S, Fellow, Grants
@@ -122,6 +123,8 @@ class Fellows:
                 "if the other trackers are lost",
                 hint="start it with the token of 'strew token new --role join --tracker'",
             )
+        if any(error.message.endswith(_evicted(self._node)) for error in self._errors.values()):
+            return evicted_tracker()
         return next((e for e in self._errors.values() if isinstance(e, _OtherAuthorityError)), None)
 
     # --- answering -------------------------------------------------------------------------------
@@ -145,10 +148,22 @@ class Fellows:
 
             return handle
 
+        async def revoke(request: web.Request) -> web.StreamResponse:
+            response = await settled(others["token-revoke"])(request)
+            for address, error in self._errors.items():
+                if isinstance(error, MismatchError):  # it runs, and takes nothing from this one
+                    raise UnavailableError(
+                        f"the token is revoked here, but tracker {address} still accepts it, "
+                        "because it runs another version of strew",
+                        hint="revoke it there too, or upgrade that tracker",
+                    )
+            return response
+
         joining = ("enrol",) if self._custody.agree is None else ()
-        changing = ("token-new", "token-revoke", "evict", "set-state")
+        changing = ("token-new", "evict", "set-state")
         return {
             "fellows": self._answer,
+            "token-revoke": revoke,
             **{op: settled(others[op]) for op in changing},
             **{op: agreed(others[op]) for op in joining},
         }
@@ -202,7 +217,7 @@ class Fellows:
         if issuer is None or custody.agree is not None or asked.node == self._node:
             raise NotFoundError("this process has no authority to share")
         if await in_thread(issuer.is_evicted, asked.node):
-            raise DeniedError(f"{asked.node} was evicted from this fleet")
+            raise DeniedError(_evicted(asked.node))
         key, authority = digest_of(applicant.public), issuer.authority
         is_listed = holder is not None and holder.key == key and holder.is_tracker
         key_counts = signer_in(authority.certificate) is not None
@@ -354,6 +369,10 @@ class Fellows:
 
 class _OtherAuthorityError(DeniedError):
     """Two trackers have each made or replaced the authority."""
+
+
+def _evicted(node: str) -> str:
+    return f"{node} was evicted from this fleet"
 
 
 def _other_key(address: Address) -> _OtherAuthorityError:

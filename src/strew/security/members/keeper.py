@@ -158,7 +158,9 @@ class IdentityKeeper:
         own = self.source.certificate if self.source is not None else None
         if own is None or not self._protection.evictions.rejects(own):
             return None
-        hint = "it needs a new certificate, or a new join token"
+        hint = "it needs a new join token"
+        if self._protection.hand_made is not None:
+            hint = "it needs a certificate that was issued at least 5 minutes after the eviction"
         return DeniedError("this machine was evicted from its fleet", hint=hint)
 
     def obstacle(self) -> StrewError | None:
