@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 
 import pytest
 
 from strew.swarm.push import relay
-from strew.swarm.state.timing import TICK_S
 from strew_experiments.sim import bounds
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.scenarios import SCENARIOS, is_wanted, kind_of
@@ -155,16 +155,26 @@ def test_latency() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["flash", "die10", "liars"])
-def test_runs_save_decisions_and_cost_little_time(name: str, monkeypatch) -> None:
-    """A free processor gains nothing by runs, so this is their worst case."""
-    config = SimConfig(nodes=10, chunks=480, size_bytes=24_000_000, rate_bytes_per_s=400e6)
-    with_runs = fleet_of(name, config)
-    with_runs.spread()
+@pytest.mark.parametrize(
+    ("name", "seeds", "slack_s"), [("flash", 1, 0.01), ("die10", 1, 0.01), ("liars", 8, 0.2)]
+)
+def test_runs_save_decisions_and_cost_little_time(
+    name: str, seeds: int, slack_s: float, monkeypatch
+) -> None:
+    """A free processor gains nothing by runs, so this is their worst case. With liars, a transfer
+    ends after 1 to 4 s of timeouts, as chance has it, so the mean of several counts."""
+    config = partial(SimConfig, nodes=10, chunks=480, size_bytes=24_000_000, rate_bytes_per_s=400e6)
+
+    def spread() -> list[SimFleet]:
+        fleets = [fleet_of(name, config(seed=seed)) for seed in range(1, seeds + 1)]
+        for fleet in fleets:
+            fleet.spread()
+        return fleets
+
+    with_runs = spread()
     monkeypatch.setattr(relay, "RUN_CHUNKS_MAX", 1)
-    without = fleet_of(name, config)
-    without.spread()
-    assert len(with_runs.times_s) == len(without.times_s)
-    assert with_runs.world.events < 0.85 * without.world.events
-    resolution_s = TICK_S * (name == "liars")  # that transfer ends after timeouts
-    assert max(with_runs.times_s) < max(without.times_s) + 0.01 + resolution_s
+    pairs = list(zip(with_runs, spread(), strict=True))
+    for one, without in pairs:
+        assert len(one.times_s) == len(without.times_s)
+        assert one.world.events < 0.85 * without.world.events
+    assert sum(max(one.times_s) - max(other.times_s) for one, other in pairs) < seeds * slack_s
