@@ -64,7 +64,8 @@ FAMILIES = {
     "tests.fleets.releasing": ("1-42,81006,82067,94026,94030,94036,98006,99028,99082", 12),
     # In 473106 a node without a tracker returns after a new authority.
     # In 473142 the first node stops between two requests of a push.
-    "tests.fleets.lasting": ("1-12,473106,473142", 4),
+    # In 581302 a wrong clock raises the version of a name beyond the end of its signature.
+    "tests.fleets.lasting": ("1-12,473106,473142,581302", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""
 

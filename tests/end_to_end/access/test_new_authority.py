@@ -93,7 +93,10 @@ def test_a_node_follows_new_authorities_that_come_before_it_can_listen_again(
     tracker, one, *_ = computers
     start_fleet(tracker, one)
     for _ in range(4):
-        tracker.admin("lock", "--new-authority")
+        before = authority_of(tracker)
+        tracker.spawn("lock", "--new-authority")  # which waits until the node has followed
+        while authority_of(tracker) == before:
+            time.sleep(0.01)
         tracker.stop()
         tracker.serve()
         await_authority(one, tracker, 20)
