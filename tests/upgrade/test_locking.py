@@ -251,6 +251,8 @@ def test_trackers_on_a_database_make_one_token_of_their_key(
     keyless.fleet.ask("key", "new", "own.key")
     words = ("push", "site", "web:1", "--sign-with", "own.key")
     assert keyless.run(one, *words, is_old=True).code == 0
+    held = two.data / "held"  # the other two copies are about to go
+    until(lambda: "1" in map(Path.read_text, held.glob("*/site/tag")), "the second tracker's copy")
     lose_certificate(copied)
     assert one.running.stop() == 0
     one.forget()
