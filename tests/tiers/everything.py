@@ -65,7 +65,8 @@ FAMILIES = {
     # In 473106 a node without a tracker returns after a new authority.
     # In 473142 the first node stops between two requests of a push.
     # In 581302 a wrong clock raises the version of a name beyond the end of its signature.
-    "tests.fleets.lasting": ("1-12,473106,473142,581302", 4),
+    # In 581347 a disk fills just before a tracker saves a history.
+    "tests.fleets.lasting": ("1-12,473106,473142,581302,581347", 4),
 }
 """For each family: the fixed seeds that must reach its minimums, and the number of fresh seeds."""
 

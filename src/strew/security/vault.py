@@ -158,7 +158,7 @@ class Vault:
         """Free the reserved disk space if it is needed, because a full disk must not keep a token
         valid."""
         with suppress(OSError):  # saving the change reports what is wrong with the disk
-            reserve.use(self._folder)
+            reserve.use(self._folder, reserve.PART_BYTES)
 
     def maker_of(self, record: Record) -> str:
         """What people call the token with which one was made; empty if that is not recorded."""

@@ -171,6 +171,21 @@ def test_a_lock_fails_no_download(virtual: World, role: str) -> None:
     assert (host.home / "copy").read_bytes() == (one.into / "secret-file").read_bytes()
 
 
+def test_a_node_that_has_lost_its_private_key_after_a_lock_keeps_its_certificate(
+    virtual: World,
+) -> None:
+    """With the fleet key in its settings, it could issue itself one that no longer counts."""
+    tracker, one, _ = started(virtual, "serve")
+    tracker.result("lock")
+    one.stop()
+    (key := one.data / "tls/own.key").rename(backup := one.home / "backup")
+    assert "own.key" in one.printed(*NODE, f"--data={one.data}", code=9)
+    backup.rename(key)
+    one.start()
+    assert tracker.push(1).code == 0
+    reaches(1, one)
+
+
 def test_a_lock_lists_a_machine_that_the_issuer_does_not_know(virtual: World) -> None:
     tracker, one, _ = started(virtual, "serve")
     for host in (one, tracker):

@@ -166,6 +166,8 @@ class Episodes:
         the tracker has signed, and an alert names one that a person has signed."""
         people = self._people
         version = people.push_with_own_key()
+        # an issuer that has been given a key to trust no longer takes what only the fleet key signs
+        people.push_at_issuer()
         for days in (180, 185 - WARNED_DAYS):
             self._days.suspend(days)
         self._checker.alert_names("signature", version)

@@ -119,6 +119,11 @@ class People:
             self.newest, self.newest_version = content, words[-1]
         return command
 
+    def push_at_issuer(self) -> None:
+        content, words = self.build("app")
+        self.insist(self.issuers[0], *words)
+        self.newest, self.newest_version = content, words[-1]
+
     def push_with_own_key(self) -> str:
         """Publish a version that no tracker can sign again, and return its name."""
         first, key = self.issuers[0], self._fleet.world.folder / f"{next(self._numbers)}.key"

@@ -89,7 +89,7 @@ def _use_key(enrolling: Enrolling) -> None:
     if enrolling.is_by_key and own is not None and (own.digits, own.zone) == (node, settings.zone):
         return
     authority = Authority.of_key(key)
-    if holding.has_key and not enrolling.is_by_key:
+    if (holding.has_key or holding.authority is not None) and not enrolling.is_by_key:
         is_replaced = holding.is_replaced(pin_of_authority(authority.certificate))
         is_by_token = own is not None and own.enrolment is not None and bool(own.enrolment.token)
         if holding.signer is None or is_replaced or is_by_token:

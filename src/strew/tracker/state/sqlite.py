@@ -132,7 +132,7 @@ class SqliteState(MemoryState):
             if not all(is_withdrawn(p) or is_pointer(p.reference) for _, p in positioned):
                 raise
             with contextlib.suppress(OSError):  # the second attempt reports the full disk
-                reserve.use(self._path.parent)
+                reserve.use(self._path.parent, reserve.PART_BYTES)
             self._write(statements)
 
     def _forget_manifests(self, artifacts: list[ArtifactId]) -> None:
