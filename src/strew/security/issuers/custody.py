@@ -79,7 +79,14 @@ class Custody:
         """The authority of the data folder, which gets one unless the process joins a fleet."""
         key, holding = self._key, self.holding
         if is_there(self._path):
-            return self._with_key(make_authority(self._settings.data_folder, key))
+            authority = make_authority(self._settings.data_folder, key)
+            is_same = holding.authority == authority.certificate
+            if is_same and len(authority.lineage) < len(holding.lineage):  # its tokens would end
+                raise ConfigurationError(
+                    f"{str(self._path)!r} is damaged: it lacks the earlier authorities",
+                    hint="restore it from a backup or from another tracker",
+                )
+            return self._with_key(authority)
         if key is not None and holding.has_enrolled:
             is_first = holding.signer is not None and bool(self._settings.join)
         else:
