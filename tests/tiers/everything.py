@@ -53,7 +53,9 @@ FAMILIES = {
     # In 512342 the origin restarts between two questions of an upload.
     # In 590434 a node loses its data folder under running pods.
     # In 894749 a push moves to another tracker after its version was removed.
-    "tests.fleets": ("13-162,196,781,913,512342,590434,894749", 50),
+    # In 692405 a push moves to a node that has its name, which is then removed.
+    # In 692430 the origin of a staged push dies before it has staged the version itself.
+    "tests.fleets": ("13-162,196,781,913,512342,590434,692405,692430,894749", 50),
     # In 81006 two pushes at once follow a version that was only staged.
     # In 82067 all machines are away after a push has succeeded.
     # In 94026 a version is removed twice with a key. In 94030 one is activated whose files are

@@ -214,7 +214,9 @@ class ExpectedNodes(Roster[ExpectedNode]):
             expected = self.machines.get(node.id)
             if expected is None or expected.is_checked:
                 continue
-            expected.is_checked = _is_mute(node) or not keeps_versions(node)
+            # an origin has all chunks before it stages them, and can be asked while it lives
+            is_mute, is_origin = _is_mute(node), expected.node.origin
+            expected.is_checked = not (is_origin if is_mute else keeps_versions(node))
             if (deployment := node.deployment) is None:
                 continue
             for answer in (*deployment.releases, *deployment.staged):

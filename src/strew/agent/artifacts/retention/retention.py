@@ -85,8 +85,8 @@ publisher that loses its network just then has to push again; higher: failed pus
 for longer."""
 
 VERIFIED_S = 60.0
-"""Like UNNAMED_S, for a copy that a push has only verified. Higher: after a failed push, a removed
-version with the same files stays installed for longer."""
+"""Like UNNAMED_S, for a copy that has a name already, or that a push has only verified. Higher:
+after a failed push, a removed version with the same files stays installed for longer."""
 
 BASE_S = 600.0
 """How long an origin keeps a removed version as a base at most. Lower: a slow site gets the rest of
@@ -198,7 +198,8 @@ class Retention:
     async def pushed(self, artifact: ArtifactId) -> None:
         """Pin an artifact that was pushed to this process, which is its origin now. It is held
         until it has a name. Raises DiskError if it cannot be pinned."""
-        self.hold_for_name(artifact, UNNAMED_S)
+        has_name = self._names.index().has_artifact(artifact)  # the push may give it no other
+        self.hold_for_name(artifact, VERIFIED_S if has_name else UNNAMED_S)
         await in_thread(self._store.pin, artifact)
 
     def hold_for_name(self, artifact: ArtifactId, for_s: float = VERIFIED_S) -> None:
