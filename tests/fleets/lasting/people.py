@@ -170,7 +170,11 @@ class People:
         self.through = next((n for n in self._shape.plain_names if n != machine), self.through)
 
     def lock(self) -> None:
-        self.insist(self.issuers[0], "lock")
+        first = self.issuers[0]
+        listed = self.type_at(first, "lock", "--dry-run")
+        is_forced = any("give --force" in str(event) for event in listed.events)
+        self.insist(first, "lock", *["--force"] * is_forced)
+        self.follow_advice(listed, first)
         self.key_counts = False
 
     def new_node(self) -> Member:

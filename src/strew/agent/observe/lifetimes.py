@@ -107,9 +107,8 @@ def ending_signatures(
         if not is_pointer(reference) and (place := (name_of(reference), record.name)) not in seen:
             seen.add(place)
             is_needed = True
-        # a machine whose clock is far ahead raises the versions of all later records
-        life_s = record.expires_s - record.version / 1000
-        is_lasting = (life_s if life_s > 0 else record.expires_s - record.published_s) > SHORT_S
+        # not by its version, which any machine with a clock that is far ahead may have raised
+        is_lasting = record.expires_s > record.published_s + SHORT_S
         # a container image has no file name, and is fetched for a week only
         if is_needed and is_lasting and record.name and not is_tended(record):
             found.append(record)

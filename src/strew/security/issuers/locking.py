@@ -92,7 +92,7 @@ class Locking:
         nodes = [*await self._fleet.deployments(self._clients), *self._fleet.away(returning=True)]
         # a command with a token gets a new certificate by itself
         nodes = [node for node in nodes if self._vault.record(node.id[:USER_DIGITS]) is None]
-        shut_out = tuple(_cannot_follow(nodes, holders, self._peer))
+        shut_out = tuple(_cannot_follow(nodes, holders, self._peer, self._protection.key_counts))
         is_replaced = not request.dry_run and (request.force or not shut_out)
         if is_replaced:
             if (signer := custody.holding.signer) is not None:
@@ -138,7 +138,9 @@ class Locking:
         await in_thread(self._saved_names.save)
 
 
-def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> Iterator[ShutOut]:
+def _cannot_follow(
+    nodes: list[NodeReport], holders: list[Holder], own: str, key_counts: bool
+) -> Iterator[ShutOut]:
     """The machines that would not get a new authority now."""
     able = {holder.node for holder in holders}
     for node in nodes:
@@ -150,8 +152,9 @@ def _cannot_follow(nodes: list[NodeReport], holders: list[Holder], own: str) -> 
     present = {own, *(node.id for node in nodes if node.machine is not None and not node.away_s)}
     for holder in holders:
         if holder.is_tracker and holder.node not in present:
+            first = "give --force, and then " * key_counts  # until then it cannot be evicted
             reason = (
-                "is a tracker that is away, and would keep the old one: start it, or run "
+                f"is a tracker that is away, and would keep the old one: start it, or {first}run "
                 f"'strew evict {holder.node[:12]}'"  # a new installation may have its name
             )
             yield ShutOut("machine", holder.name or holder.node[:12], holder.source, reason)
