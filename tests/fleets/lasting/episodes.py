@@ -166,8 +166,8 @@ class Episodes:
         the tracker has signed, and an alert names one that a person has signed."""
         people = self._people
         version = people.push_with_own_key()
-        # an issuer that has been given a key to trust no longer takes what only the fleet key signs
-        people.push_at_issuer()
+        if (pushed := people.push()).code != 0:
+            people.fail("owner", f"a push fails after 'strew key trust': {pushed.last}")
         for days in (180, 185 - WARNED_DAYS):
             self._days.suspend(days)
         self._checker.alert_names("signature", version)
@@ -295,15 +295,20 @@ class Episodes:
         """A script makes short tokens until it is refused. They count only until they end."""
         people, host = self._people, self._fleet.hosts[at]
         people.ci_token()
+        made = []
         for _ in range(TOKENS_MAX + 1):
-            if people.type_at(host, "token", "new", "--role=publish", "--for=1h").code != 0:
+            command = people.type_at(host, "token", "new", "--role=publish", "--for=1h")
+            if command.code != 0:
                 break
+            made.append(command.last["token"].partition(".")[0])
         else:
             people.fail("simulation", "the table of tokens has no limit")
         if restarts:
             self.lose_file(at, "admin.token", "deleted", days=0, puts_back=False)
         self._days.run(2)
         people.new_token(host, "publish", "--for=1h")
+        for token_id in made:  # they would count again at an issuer whose clock is set back
+            people.insist(host, "token", "revoke", token_id)
         self._check("a full table of tokens")
 
     def lose_first_tracker(self, is_silent: bool) -> None:

@@ -46,6 +46,8 @@ class People:
         self.key_counts = bool(self._shape.joins_by_key)
         self.through = self._shape.plain_names[0]
         """Without a tracker, the build server and new machines know only this node."""
+        self._has_chosen_keys = False
+        """An issuer that has been given a key to trust refuses what only the fleet key signs."""
         self.ci: Token | None = None
         """None if the build server needs a new token."""
         self.newest: Content | None = None
@@ -94,7 +96,8 @@ class People:
 
     def with_token(self, token: str, *words: str, at: list[str] | None = None) -> Command:
         """Run a command on the build server."""
-        at = at or self._shape.tracker_names or [self.through]
+        node = self.issuers[0].name if self._has_chosen_keys and self.key_counts else self.through
+        at = at or self._shape.tracker_names or [node]
         key = self.fleet_key * self._shape.ci_has_key
         env = {"STREW_TOKEN": token, "STREW_FLEET_KEY": key}
         return self._fleet.command(words[0], {"at": at}, words, env=env)
@@ -119,17 +122,13 @@ class People:
             self.newest, self.newest_version = content, words[-1]
         return command
 
-    def push_at_issuer(self) -> None:
-        content, words = self.build("app")
-        self.insist(self.issuers[0], *words)
-        self.newest, self.newest_version = content, words[-1]
-
     def push_with_own_key(self) -> str:
         """Publish a version that no tracker can sign again, and return its name."""
         first, key = self.issuers[0], self._fleet.world.folder / f"{next(self._numbers)}.key"
         trusted = f"{new_signing_key(key).public.text}=signed:*"
         for tracker in self.issuers:
             self.insist(tracker, "key", "trust", trusted)
+        self._has_chosen_keys = True
         *_, version = words = self.build("signed")[1]
         self.insist(first, *words, f"--sign-with={key}")
         return version
