@@ -61,9 +61,8 @@ def test_the_tracker_first(upgrade: Upgrade, key: str) -> None:
     assert MISMATCH.search(upgrade.fleet.call_plain("status", "--at", tracker.at).out)
 
     late.restart()  # a machine may boot with its old package
-    if key != "set":  # else TLS refuses its certificate, whose authority the key's has replaced
-        logs_mismatch(late)
-        assert readiness(late) == "ready\n"  # so Kubernetes keeps its pace
+    logs_mismatch(late)
+    assert readiness(late) == "ready\n"  # so Kubernetes keeps its pace
     assert readiness(tracker) == "ready\n"
     assert len(re.findall("do not work together", tracker.running.errors)) == 1
     assert (active(early), active(late)) == ("3", "1") and belongings(late) == before
@@ -92,6 +91,25 @@ def test_the_nodes_first(upgrade: Upgrade, is_locked: bool) -> None:
     upgraded(tracker)
     upgraded(late)
     upgrade.require_caught_up(tracker, (early, late), "2")
+
+
+def test_a_command_with_only_the_fleet_key_is_refused(upgrade: Upgrade) -> None:
+    fleet = upgrade.fleet
+    tracker = fleet.tracker("tracker")
+    (fleet.folder / "file").write_text("text")
+    env = fleet.env | {"HOME": str(fleet.folder / "elsewhere")}
+
+    def said(*words: str) -> str:
+        words = (*words, "--at", tracker.at, "--json")
+        done = run(*words, env=env, cwd=fleet.folder, wrapped=upgrade.last)
+        assert done.code, done.out
+        return str(done.final["message"])
+
+    for words in (("status",), ("push", "file", "app:1"), ("get", "app:1", "-o", "copy")):
+        assert MISMATCH.search(said(*words))
+    assert upgrade.run(tracker, "ls").final["names"] == []
+    assert upgrade.run(tracker, "lock", "--force", "--data", str(tracker.data)).code == 0
+    assert "the fleet key is not enough" in said("status")
 
 
 def one_of_two_first(upgrade: Upgrade, first: Machine, second: Machine) -> None:
@@ -152,7 +170,8 @@ def test_without_a_tracker(upgrade: Upgrade) -> None:
     upgraded(seed)
     upgrade.fleet.all_know("seed", "early")
     require_failure_for(late, upgrade.push(early, "2"))
-    late.restart()  # it cannot verify the others, so only they can say why
+    late.restart()
+    logs_mismatch(late)
     assert (active(seed), active(late)) == ("2", "1") and belongings(late) == before
     upgraded(late)
     upgrade.require_caught_up(seed, (seed, early, late), "2")

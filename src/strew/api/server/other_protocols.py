@@ -6,6 +6,7 @@ The gate refuses these requests. Other programs send no number, and are served.
 from __future__ import annotations
 
 import re
+import ssl
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
@@ -78,8 +79,10 @@ def _is_aiohttp(request: web.Request) -> bool:
 
 def _acts_like_strew(row: Route, request: web.Request) -> bool:
     """Whether a client of aiohttp does what the manual tells no other program to do."""
-    if request.get_extra_info("ssl_object") is None:
+    if (context := request.get_extra_info("sslcontext")) is None:
         return False
+    if context.verify_mode is ssl.CERT_NONE:  # see strew.security.certificates.unnumbered
+        return True
     if row.admits is Pass.JOIN or row.op in _OWN_OPERATIONS or "Signature" in request.headers:
         return True
     found = _KEY_TOKEN.fullmatch(bearer_of(request.headers.get(hdrs.AUTHORIZATION, "")))

@@ -125,10 +125,9 @@ class Sniffer(asyncio.Protocol):
     def _takes_first(self, data: bytes, *, is_peer: bool) -> bool:
         """Start TLS, or close a plain connection that is not allowed. False if it goes on plain."""
         assert self._transport is not None
-        keyring = self._port.keyring
-        if data[0] == FIRST_BYTE and keyring.server is not None:
+        if data[0] == FIRST_BYTE and (context := self._port.keyring.server_for(data)):
             inside = Sniffer(self._port, inside_tls=True)
-            secured = SecuredTransport(keyring.server, inside, server_side=True)
+            secured = SecuredTransport(context, inside, server_side=True)
             self._transport.set_protocol(secured)
             secured.connection_made(self._transport)
             secured.feed(data)

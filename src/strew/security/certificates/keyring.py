@@ -27,6 +27,9 @@ KEY_EXCHANGE, POST_QUANTUM_SINCE = "prime256v1", (3, 5)
 certificates. Some systems prefer P-384, with which a handshake takes five times the processor time.
 From this version on OpenSSL chooses, so that its post-quantum key exchange is not lost."""
 
+_UNNUMBERED_HOST = b"\0\x13fleet.strew.invalid"
+"""The server name, after its length, that a strew without a protocol number asks for."""
+
 
 class _NamedConnection(ssl.SSLObject):
     hosts: tuple[str, ...] = ()
@@ -72,6 +75,8 @@ class Keyring:
         """The own certificate."""
         self.authority = ""
         """The certificate of the pinned authority in PEM, once it is known."""
+        self.for_refusals: Callable[[], ssl.SSLContext] | None = None
+        """Gives the context of strew.security.certificates.unnumbered while a fleet key counts."""
         self._certify, self._recheck, self._fall_back = certify, recheck, fall_back
         self._new_context = new_context
         self._own: ssl.SSLContext | None = None
@@ -152,6 +157,12 @@ class Keyring:
         if self._own is None and self.files is not None:
             self._own = self._server_context(self.files)
         return self._own
+
+    def server_for(self, hello: bytes) -> ssl.SSLContext | None:
+        """Like `server`, for a connection that begins with these bytes."""
+        if self.for_refusals is not None and _UNNUMBERED_HOST in hello:
+            return self.for_refusals()
+        return self.server
 
     @property
     def client(self) -> ssl.SSLContext:

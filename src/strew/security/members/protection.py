@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -77,7 +77,11 @@ class Protection:
     def follow_authority(self) -> None:
         """Trust the signing key of a fleet key exactly while the authority is that key's."""
         if self.holding is not None:
+            from strew.security.certificates.unnumbered import context_for_refusals  # slow to load
+
             self.trusting.set_member(self.holding.signer)
+            key = self.key if self.key_counts else None
+            self.keyring.for_refusals = cache(partial(context_for_refusals, key)) if key else None
 
     @cached_property
     def for_clients(self) -> Negotiator:
