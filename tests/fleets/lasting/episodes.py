@@ -307,8 +307,8 @@ class Episodes:
             self.lose_file(at, "admin.token", "deleted", days=0, puts_back=False)
         self._days.run(2)
         people.new_token(host, "publish", "--for=1h")
-        for token_id in made:  # they would count again at an issuer whose clock is set back
-            people.insist(host, "token", "revoke", token_id)
+        for token_id in made:  # those that are still listed would count if the clock is set back
+            people.type_at(host, "token", "revoke", token_id)
         self._check("a full table of tokens")
 
     def lose_first_tracker(self, is_silent: bool) -> None:
