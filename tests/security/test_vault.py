@@ -87,6 +87,17 @@ def test_what_was_used_or_revoked_stays_so(tmp_path: Path) -> None:
     assert again.check(text) is Fault.REVOKED
 
 
+def test_a_revocation_under_a_clock_that_is_ahead_ends_the_tokens_made_before(
+    tmp_path: Path,
+) -> None:
+    now_s = 1_800_000_000.0
+    stolen = (vault := Vault(tmp_path, lambda: now_s)).make("admin")[0]
+    made = vault.make("publish", life_s=3600, made_by=stolen.id)[1]
+    revoked = Vault(tmp_path, lambda: now_s + 7200).revoke_all(stolen.id)
+    assert [record.id for record in revoked] == [stolen.id]
+    assert Vault(tmp_path, lambda: now_s).check(made) is Fault.REVOKED
+
+
 def test_only_live_join_tokens_can_be_used(tmp_path: Path) -> None:
     now = [1000.0]
     vault = Vault(tmp_path, lambda: now[0])

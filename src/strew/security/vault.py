@@ -173,10 +173,13 @@ class Vault:
 
     def revoke_all(self, token_id: str) -> list[Record]:
         """Revoke a token and all valid tokens that were made with it, directly or indirectly.
-        Returns their records, with the given token's first."""
+        Returns their records, with the given token's first. Expired ones are revoked too, because
+        the clock may be ahead."""
         self._make_room()
         with self._changing():
             now = self._clock()
+            for record in self._tokens.made_with(token_id, now, "expired"):
+                self._tokens.revoke(record.id, now)
             made = self._tokens.made_with(token_id, now)
             ids = [token_id, *(record.id for record in made)]
             return [self._tokens.revoke(revoked, now) for revoked in ids]

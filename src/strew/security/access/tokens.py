@@ -470,13 +470,13 @@ class Tokens:
             self._records[token_id] = record
         return record
 
-    def made_with(self, token_id: str, now: float) -> list[Record]:
-        """Valid tokens made with this one, directly or indirectly."""
+    def made_with(self, token_id: str, now: float, state: str = "live") -> list[Record]:
+        """The tokens in a state that were made with this one, directly or indirectly."""
         makers, found = {token_id}, []
         for record in self._records.values():  # oldest first: a token comes after its maker
             if record.made_by in makers:
                 makers.add(record.id)
-                if record.state(now) == "live":
+                if record.state(now) == state:
                     found.append(record)
         return found
 

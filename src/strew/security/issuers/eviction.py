@@ -102,6 +102,8 @@ class CertificateEviction:
             self._signed(Eviction(request.peer), clocks.unix_s())  # raises before any change
             revoked = await in_thread(self._revoke, request, ending)
             report = replace(report, revoked=revoked)
+            if holder is not None and not request.alone:
+                await in_thread(self._revoke_expired, holder)
         is_join = token is not None and token.role == "join"
         came = []  # read after the revocation, so that the list no longer grows
         if issuer is not None and (is_join or (holder is None and token is None)):
@@ -157,6 +159,15 @@ class CertificateEviction:
         if tokens and tokens[0].id == request.peer and not request.alone:
             tokens = [*vault.revoke_all(request.peer), *tokens]
         return tuple(dict.fromkeys(vault.revoke(record.id).id for record in tokens))
+
+    def _revoke_expired(self, holder: Holder) -> None:
+        """Revoke the expired join tokens of a machine. If the clock is ahead, they would let it in
+        again once that is corrected."""
+        vault = self._vault
+        for record in filter(None, map(vault.record, (holder.token, holder.has))):
+            is_own = record.role == "join" and not record.ephemeral
+            if is_own and record.state(vault.now()) == "expired":
+                vault.revoke(record.id)
 
     def _came_with(self, issuer: Issuer, token_id: str) -> list[Holder]:
         """The other machines that a join token has let in, and that are not evicted."""
