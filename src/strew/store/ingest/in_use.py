@@ -75,6 +75,8 @@ class SourceInUse:
         self._grown: set[str] = set()
         self._recent: dict[str, bool] = {}
         """The files that were written last, and whether they had not rested yet."""
+        self._sizes_bytes: dict[str, int] = {}
+        """Their listed lengths. A lookup in a long list would decode a block of it."""
 
     def read(self, on_progress: ProgressCallback | None = None) -> None:
         """Make the manifest. Raises DiskError, and InputChangedError if the source is a single file
@@ -84,8 +86,9 @@ class SourceInUse:
         rested_ns = clocks.unix_ns() - ACTIVE_NS
         for index in sorted(recent):
             is_active = self.scanned.identity(index)[IDENTITY_WORDS - 1] > rested_ns
-            path = self.scanned.entries[index].path
-            self._recent[path] = self._recent.get(path, False) or is_active
+            entry = self.scanned.entries[index]
+            self._recent[entry.path] = self.was_active(entry.path) or is_active
+            self._sizes_bytes[entry.path] = entry.size_bytes
         self._revise((index, "") for index in sorted(recent))
         while True:
             opened: dict[int, str] = {}
@@ -139,22 +142,15 @@ class SourceInUse:
     def grown(self) -> list[str]:
         """The files of the manifest that have grown since they were first listed, as far as that is
         known."""
-        self._grown.update(filter(self._is_longer, self._listed(self._recent.keys() - self._grown)))
+        self._grown.update(filter(self._is_longer, self._recent.keys() - self._grown))
         return sorted(self._grown - self.left_out.keys())
-
-    def _listed(self, paths: set[str]) -> list[str]:
-        """Return the paths that were not left out, in the order of the list. In any other order,
-        each lookup in a long list would decode a block of it."""
-        return sorted(paths - self.left_out.keys(), key=order_of)
 
     def _whole(self, path: str) -> str:
         return f"{self.scanned.root}/{path}" if self.scanned.is_tree else self.scanned.root
 
     def _is_longer(self, path: str) -> bool:
-        source = self.scanned
-        entry = source.entries[source.listing.find(path)]
         with contextlib.suppress(OSError):  # `outdated` reports it
-            return os.stat(source.path_of(entry)).st_size > entry.size_bytes
+            return os.stat(self._whole(path)).st_size > self._sizes_bytes[path]
         return False
 
     def was_active(self, path: str) -> bool:
@@ -178,7 +174,9 @@ class SourceInUse:
                     found.add(path)
             except OSError:
                 found.add(path)
-        found.update(filter(self._was_rewritten, self._listed(source.held_open)))
+        # in any other order than that of the list, each lookup would decode a block of it
+        held = sorted(source.held_open - self.left_out.keys(), key=order_of)
+        found.update(filter(self._was_rewritten, held))
         return sorted(found)
 
     def _was_rewritten(self, path: str) -> bool:
