@@ -29,7 +29,7 @@ from strew.store.ingest.in_use import SourceInUse
 from strew.store.ingest.scanning import CHANGED, LISTED_MAX, REMOVED, RESERVED, SPECIAL, UNREADABLE
 from strew.store.merge.rules import MergeRules
 from strew.store.system.textfile import expanded
-from strew.tasks import in_thread
+from strew.tasks import in_thread, together
 
 if TYPE_CHECKING:
     from strew.client.share import Shared
@@ -76,8 +76,13 @@ class Offer:
     def _begin(self) -> None:
         loop = asyncio.get_running_loop()
         self.needs_node = asyncio.Event()
+        self._listed: asyncio.Future[tuple[int, int]] = loop.create_future()
         self._answers: asyncio.Future[Answers] = loop.create_future()
         self._shared: asyncio.Future[Shared] = loop.create_future()
+
+    async def listed(self) -> tuple[int, int]:
+        """The number of entries and their bytes, which are known before a path is read."""
+        return await asyncio.shield(self._listed)
 
     async def answers(self) -> Answers:
         return await asyncio.shield(self._answers)
@@ -113,11 +118,7 @@ class Offer:
 
     async def run(self) -> None:
         """Offer the source until cancelled. Raises StrewError if it cannot be read, or changes."""
-        if self.path is not None:
-            await self._read()
-            await self.needs_node.wait()
-        with without_collection(), lean_aiohttp():
-            await import_late("strew.client.share")
+        await together([self._load_node(), *([self._read()] if self.path is not None else [])])
         from strew.client.share import shared
 
         sharing = shared(self.share, self._settings, self._out, self._files, self._within_s)
@@ -125,9 +126,16 @@ class Offer:
             if not self._answers.done():
                 self.manifest, store = source.manifest, source.process.store
                 read_chunk = partial(store.read, source.manifest.id)
+                self._listed.set_result((len(source.manifest.entries), source.manifest.size_bytes))
                 self._answers.set_result(Answers(source.manifest, read_chunk))
             self._shared.set_result(source)
             await self._watch(source)
+
+    async def _load_node(self) -> None:
+        if self.path is not None:
+            await self.needs_node.wait()
+        with without_collection(), lean_aiohttp():
+            await import_late("strew.client.share")
 
     async def _watch(self, source: Shared) -> None:
         counts = 0, 0
@@ -153,6 +161,7 @@ class Offer:
         path, out, is_first = self.path, self._out, self._files is None
         files = await in_thread(self._list) if self._files is None else self._files
         self._files = files
+        self._listed.set_result((len(files.scanned.entries), files.scanned.size_bytes))
         with closing(out.progress()) as progress:
             await run_with_progress(files.read, progress, path.name, "reading")
         self._unfinished_when_read = await in_thread(files.unfinished)

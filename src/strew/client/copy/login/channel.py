@@ -117,8 +117,10 @@ class Channel:
         try:
             while kind < frames.NODE:
                 kind, left_bytes = frames.HEAD.unpack(_read_all(frames.HEAD.size))
-                self._frames.put((kind, _read_all(left_bytes) if kind < frames.NODE else b""))
-                if kind in (frames.DATA, frames.PACKED):
+                data = _read_all(left_bytes) if kind < frames.NODE else b""
+                if kind != frames.PADDING:
+                    self._frames.put((kind, data))
+                if kind in (frames.DATA, frames.PACKED, frames.PADDING):
                     self.say("took")
         except (EOFError, OSError):
             self._has_ended = True

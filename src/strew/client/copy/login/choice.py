@@ -1,10 +1,11 @@
-"""Decides whether the bytes of a copy go through the logins, or by nodes.
+"""Decides whether the bytes of a copy go through the logins, or by nodes. A host is told before it
+gets its first byte, and that stands.
 
-Logins need no start, but carry a copy for each host. So a copy begins with them, measures their
-rate, and changes to nodes once these would be done sooner. Nodes are also the only way that
-finds moved content, and makes patches."""
+Logins need no start, but carry a copy for each host. Where the choice depends on the rate of the
+link, one login measures it with padding, for only as long as the result is in doubt. Nodes are also
+the only way that finds moved content, and makes patches."""
 
-from collections import deque
+import math
 from collections.abc import Hashable
 from typing import Final
 
@@ -17,16 +18,19 @@ NODE_SHARE: Final = 0.5
 """The time of nodes for one copy, as a share of that of a login. They pack better on slow links,
 and need less processor time on fast ones."""
 
-FASTEST_BYTES_PER_S: Final = 200e6
-"""The rate of all logins together until it is measured."""
+SLOWEST_BYTES_PER_S, FASTEST_BYTES_PER_S = 100e3, 200e6
+"""The rate of the logins is taken to be within these bounds."""
 
-SAMPLE_S, SAMPLES = 0.25, 4
-"""The rate is the best of the last samples, as logins that begin take the processor for a moment.
-The first sample does not count: the windows still grow, and a shaper lets a burst pass."""
+PROBE_BYTES_MIN, PROBE_BYTES_MAX = 16 << 10, 2 << 20
+"""Each probe is twice as long as the one before, within these bounds."""
 
-TRUSTED_AFTER_S: Final = 3.0
-"""A rate that was measured for a part of this time must promise that many times the gain. Many
-logins at once can fill the processor for a second or two, and nodes would make that worse."""
+PROBES_S: Final = 1.0
+"""After a share of this time, nodes must promise the inverse multiple of their start in addition,
+and logins may cost that share more. A busy processor makes short probes seem slow."""
+
+FILLED_RATIO: Final = 2.0
+"""A probe has filled the link if it took this many times as long as the quickest one. Until then it
+only shows the round trip."""
 
 COMPARED_BYTES_MAX: Final = 128 << 20
 """A host that would compare more needs a node, which hashes on all cores, and without the
@@ -40,17 +44,17 @@ class Choice:
     def __init__(self, hosts: int, rate: float | None, *, prefers_nodes: bool) -> None:
         self.entries = 0
         self.needs_bundle = False
-        self.best_bytes_per_s = 0.0
-        """The highest rate that was measured."""
+        self.probe_bytes = PROBE_BYTES_MIN
+        """The length of the next probe."""
         self._hosts = hosts
         self._limit = min(rate or FASTEST_BYTES_PER_S, FASTEST_BYTES_PER_S)
         self._needs: dict[Hashable, int] = {}
-        self._needed_bytes = self._largest_bytes = self._taken_bytes = 0
+        self._needed_bytes = self._largest_bytes = 0
         self._small_bytes: float | None = 0 if prefers_nodes else None
         """Once nodes are chosen: the most bytes for which a host still needs none."""
-        self._samples: deque[float] = deque(maxlen=SAMPLES)
-        self._flying_bytes = self._sample_bytes = 0
-        self._sample_s = self._last_s = self._measured_s = 0.0
+        self._best_bytes_per_s = SLOWEST_BYTES_PER_S
+        self._probed_s, self._quickest_s = 0.0, math.inf
+        self._is_filled = False
 
     def on_need(self, host: Hashable, size_bytes: int) -> None:
         """Note how many bytes a host takes in all."""
@@ -60,37 +64,29 @@ class Choice:
     def on_ended(self, host: Hashable) -> None:
         self._needs.setdefault(host, 0)
 
-    def on_sent(self, size_bytes: int, now_s: float) -> None:
-        if not self._flying_bytes:
-            self._last_s = now_s
-        self._flying_bytes += size_bytes
+    def on_probed(self, seconds: float) -> None:
+        """Note how long a probe of `probe_bytes` has taken."""
+        self._best_bytes_per_s = max(self._best_bytes_per_s, self.probe_bytes / max(seconds, 1e-6))
+        self._probed_s += seconds
+        self._quickest_s = min(self._quickest_s, seconds)
+        self._is_filled = seconds > FILLED_RATIO * self._quickest_s
+        self.probe_bytes = min(2 * self.probe_bytes, PROBE_BYTES_MAX)
 
-    def on_lost(self, size_bytes: int) -> None:
-        self._flying_bytes -= size_bytes
-
-    def on_taken(self, size_bytes: int, now_s: float) -> None:
-        self._flying_bytes -= size_bytes
-        self._taken_bytes += size_bytes
-        self._sample_bytes += size_bytes
-        self._sample_s, self._last_s = self._sample_s + now_s - self._last_s, now_s
-        if self._sample_s >= SAMPLE_S:
-            rate = self._sample_bytes / self._sample_s
-            self.best_bytes_per_s = max(self.best_bytes_per_s, rate)
-            if self._measured_s:
-                self._samples.append(rate)
-            self._measured_s += self._sample_s
-            self._sample_bytes, self._sample_s = 0, 0.0
-
-    def needs_node(self, left_bytes: int) -> bool:
-        """Whether a host that lacks this many bytes is to use a node. `on_need` comes first. Hosts
-        that have not said what they need count with the mean of the others."""
+    def needs_node(self, size_bytes: int) -> bool | None:
+        """Whether a host that lacks this many bytes is to use a node; None if that takes another
+        probe. `on_need` comes first. Hosts that have not said what they need count with the mean of
+        the others."""
         if self._small_bytes is None:
-            all_bytes = self._needed_bytes * self._hosts / len(self._needs) - self._taken_bytes
+            all_bytes = self._needed_bytes * self._hosts / len(self._needs)
             node_bytes = NODE_SHARE * self._largest_bytes + BUNDLE_BYTES * self.needs_bundle
-            gain_s = (all_bytes - node_bytes) / max(self._samples, default=self._limit)
-            if self._samples:
-                gain_s *= min(1.0, self._measured_s / TRUSTED_AFTER_S)
-            if gain_s <= START_S + START_S_PER_ENTRY * self.entries:
-                return False
+            start_s = START_S + START_S_PER_ENTRY * self.entries
+            even_bytes_per_s = (all_bytes - node_bytes) / start_s
+            if even_bytes_per_s <= self._limit:
+                gain = even_bytes_per_s / self._best_bytes_per_s
+                share = min(1.0, self._probed_s / PROBES_S)
+                if gain <= 1 + share:
+                    return False
+                if share < 1 and not (self._is_filled and gain > 1 + 1 / share):
+                    return None
             self._small_bytes = NODE_SHARE * self._largest_bytes / self._hosts
-        return left_bytes > self._small_bytes
+        return size_bytes > self._small_bytes

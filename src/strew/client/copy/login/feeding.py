@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import binascii
+import random
 import zlib
 from collections import deque
 from collections.abc import Callable
@@ -15,7 +16,7 @@ import msgspec
 
 from strew.client.copy.login import frames
 from strew.client.copy.login.answers import Answers, answer
-from strew.client.copy.login.choice import COMPARED_BYTES_MAX, Choice
+from strew.client.copy.login.choice import COMPARED_BYTES_MAX, PROBES_S, Choice
 from strew.errors import ProtocolError
 from strew.settings.timetable import rate_now
 from strew.tasks import in_thread
@@ -26,9 +27,8 @@ if TYPE_CHECKING:
     from strew.client.copy.shells import Session
     from strew.settings.settings import Settings
 
-WINDOW_BYTES: Final = 64 << 10
-"""What a host is sent before it confirms any. The window grows by all that it confirms, so little
-is under way if nodes are chosen."""
+SAMPLE_S: Final = 0.25
+"""The rate of the logins is measured over this time."""
 
 PACKS_BELOW_BYTES_PER_S: Final = 15e6
 """zlib is slower than a link that carries more."""
@@ -57,6 +57,28 @@ class _Question(msgspec.Struct):
     needs_node: bool = False
 
 
+class _Meter:
+    """The highest rate of all logins together, while they had bytes under way."""
+
+    def __init__(self) -> None:
+        self.best_bytes_per_s = 0.0
+        self.flying_bytes = self._sample_bytes = 0
+        self._sample_s = self._last_s = 0.0
+
+    def on_sent(self, size_bytes: int, now_s: float) -> None:
+        if not self.flying_bytes:
+            self._last_s = now_s
+        self.flying_bytes += size_bytes
+
+    def on_taken(self, size_bytes: int, now_s: float) -> None:
+        self.flying_bytes -= size_bytes
+        self._sample_bytes += size_bytes
+        self._sample_s, self._last_s = self._sample_s + now_s - self._last_s, now_s
+        if self._sample_s >= SAMPLE_S:
+            self.best_bytes_per_s = max(self.best_bytes_per_s, self._sample_bytes / self._sample_s)
+            self._sample_bytes, self._sample_s = 0, 0.0
+
+
 class Feeders:
     """What the logins of one copy share."""
 
@@ -66,7 +88,8 @@ class Feeders:
         self.packs = settings.pack != "never"
         prefers_nodes = settings.pack == "always" or offer.share.push.base is not None
         self.choice = Choice(hosts, self.rate, prefers_nodes=prefers_nodes)
-        self.making, self.pacing = asyncio.Lock(), asyncio.Lock()
+        self.meter = _Meter()
+        self.making, self.pacing, self.probing = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
         self.learning: dict[str, asyncio.Event] = {}
         """Only one host sends the manifest of each version."""
 
@@ -80,7 +103,8 @@ class Feeder:
         self._questions: asyncio.Queue[bytes] = asyncio.Queue()
         self._parts = bytearray()
         self._flying: deque[int] = deque()
-        self._sent_bytes = self._taken_bytes = 0
+        """The payload of each frame that the host has not confirmed; 0 for padding."""
+        self._sent_bytes = 0
         self._has_taken = asyncio.Event()
 
     def on_ask(self, text: str, *, is_last: bool) -> None:
@@ -96,10 +120,10 @@ class Feeder:
             self._parts.clear()
 
     def on_took(self) -> None:
-        if self._flying:
-            self._choice.on_taken(size_bytes := self._flying.popleft(), self._now())
-            self._taken_bytes += size_bytes
+        if self._flying and (size_bytes := self._flying.popleft()):
+            self._all.meter.on_taken(size_bytes, self._now())
             self._host.done_bytes += size_bytes
+        if not self._flying:
             self._has_taken.set()
 
     async def run(self) -> None:
@@ -107,15 +131,13 @@ class Feeder:
         host, and another StrewError if the source cannot be read or has changed."""
         self._choice.needs_bundle |= self._host.lacks_bundle
         try:
-            answers = await self._all.offer.answers()
-            self._choice.entries = len(answers.manifest.entries)
-            while await self._answer((await self._question())[0], answers):
+            while await self._answer((await self._question())[0]):
                 pass
         except (LookupError, ValueError, zlib.error) as error:
             raise _unreadable(error) from None
         finally:
-            self._choice.on_need(self._host, self._taken_bytes)
-            self._choice.on_lost(sum(self._flying))
+            self._choice.on_need(self._host, self._sent_bytes)
+            self._all.meter.flying_bytes -= sum(self._flying)
             self._flying.clear()
         self._host.needs_node = True
         self._all.offer.needs_node.set()
@@ -133,19 +155,42 @@ class Feeder:
         async with self._all.making:
             return await in_thread(make)
 
-    def _needs_node(self, left_bytes: int) -> bool:
-        self._choice.on_need(self._host, self._sent_bytes + left_bytes)
-        return self._host.can_run_node and self._choice.needs_node(left_bytes)
+    async def _needs_node(self, size_bytes: int) -> bool:
+        """Whether the host is to use a node for these bytes."""
+        choice = self._choice
+        choice.on_need(self._host, size_bytes)
+        if not self._host.can_run_node:
+            return False
+        while (needs_node := choice.needs_node(size_bytes)) is None:
+            async with self._all.probing:
+                while choice.needs_node(size_bytes) is None:
+                    await self._probe()
+        return needs_node
 
-    async def _answer(self, question: _Question, answers: Answers) -> bool:
-        """Returns False if the host is to use a node instead."""
+    async def _probe(self) -> None:
+        """Time some padding. It is random, as a remote shell may compress."""
+        padding = frames.frame(frames.PADDING, random.randbytes(self._choice.probe_bytes))
+        began_s = self._now()
+        self._flying.append(0)
+        self._has_taken.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROBES_S):
+                await self._write(padding)
+                await self._has_taken.wait()
+        self._choice.on_probed(self._now() - began_s)
+
+    async def _answer(self, question: _Question) -> bool:
+        """Returns False if the host is to use a node instead. One that lacks all hears that while
+        the source is still being read."""
+        self._choice.entries, all_bytes = await self._all.offer.listed()
         size_bytes = sum(length for _, _, length in question.ranges)
         if self._host.can_run_node and (
             question.needs_node
-            or (question.needs_all and self._needs_node(answers.manifest.size_bytes))
+            or (question.needs_all and await self._needs_node(all_bytes))
             or (question.about == "digests" and size_bytes > COMPARED_BYTES_MAX)
         ):
             return False
+        answers = await self._all.offer.answers()
         match question.about:
             case "data":
                 return await self._send_data(question, answers, size_bytes)
@@ -190,21 +235,16 @@ class Feeder:
             own.set()
 
     async def _send_data(self, question: _Question, answers: Answers, left_bytes: int) -> bool:
-        if self._needs_node(left_bytes):
+        if await self._needs_node(left_bytes):
             return False
         offer, self._host.done_bytes = self._all.offer, answers.manifest.size_bytes - left_bytes
         offer.is_sending = True
         for pieces in await self._made(partial(answers.frames_for, question.ranges)):
-            while self._sent_bytes >= WINDOW_BYTES + 2 * self._taken_bytes:
-                self._has_taken.clear()
-                await self._has_taken.wait()
-            if self._needs_node(left_bytes):
-                return False
             size_bytes = sum(length for _, length in pieces)
             data = await self._made(partial(answers.data, pieces, self._packs()))
             self._flying.append(size_bytes)
-            self._choice.on_sent(size_bytes, self._now())
-            self._sent_bytes, left_bytes = self._sent_bytes + size_bytes, left_bytes - size_bytes
+            self._all.meter.on_sent(size_bytes, self._now())
+            self._sent_bytes += size_bytes
             offer.sent_bytes += size_bytes
             offer.saved_bytes += size_bytes + frames.HEAD.size + frames.DIGEST_BYTES - len(data)
             if question.rate_bytes_per_s:
@@ -213,7 +253,7 @@ class Feeder:
         return True
 
     def _packs(self) -> bool:
-        rate = min(filter(None, (self._all.rate, self._choice.best_bytes_per_s)), default=None)
+        rate = min(filter(None, (self._all.rate, self._all.meter.best_bytes_per_s)), default=None)
         is_slow = rate < PACKS_BELOW_BYTES_PER_S if rate else self._sent_bytes < PACKED_FIRST_BYTES
         return self._all.packs and is_slow
 

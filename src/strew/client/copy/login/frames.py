@@ -20,9 +20,9 @@ from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Final
 
-ANSWER, MANIFEST_WANTED, DATA, PACKED, NODE = range(5)
+ANSWER, MANIFEST_WANTED, DATA, PACKED, PADDING, NODE = range(6)
 """The kinds of frames. ANSWER and PACKED are compressed with zlib. The bytes of DATA and PACKED
-follow their digest."""
+follow their digest. PADDING measures the link before an answer, and is confirmed with `took`."""
 
 HEAD: Final = struct.Struct("!BI")
 
