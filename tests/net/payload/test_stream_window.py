@@ -1,10 +1,11 @@
 """The window of a stream follows the node's rate, and widens only behind a queue of others."""
 
+import math
 from collections.abc import Callable
 
 import pytest
 
-from strew.net.payload.stream_window import IDLE_S, RTT_MAX_S, WIDER, StreamWindow
+from strew.net.payload.stream_window import IDLE_S, RTT_MAX_S, SHARE_BYTES, WIDER, StreamWindow
 
 RATE, RTT_S, SLACK_S, MINIMUM = 100e6, 0.0001, 0.0018, 10_000
 USUAL = 100_000
@@ -52,4 +53,16 @@ def test_a_long_first_run_does_not_wait_behind_the_smallest_window() -> None:
     stream = StreamWindow()
     stream.run_bytes = 4_000_000
     assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 0, 0.0) == 160_000
-    assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 4_000_000, 8.0) == MINIMUM
+    assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 4_000_000, 8.0) == SHARE_BYTES
+
+
+@pytest.mark.parametrize("rtt_s", [0.001, 0.003, 0.03, 0.2])
+def test_a_distant_stream_doubles_at_first_and_then_queues_as_much_as_a_near_one(rtt_s) -> None:
+    stream, half = StreamWindow(), 1.25e6
+    stream.rtt_max_s = math.inf
+    windows = [
+        stream.look(2 * half, rtt_s, SLACK_S, MINIMUM, int(half * tenth / 10), tenth / 10)
+        for tenth in range(30)
+    ]
+    assert windows[1] >= 2 * half * rtt_s
+    assert SHARE_BYTES < windows[-1] - half * rtt_s < 1.2 * SHARE_BYTES + 0.1 * half * rtt_s

@@ -2,7 +2,8 @@
 
 Every machine of a tree fills its link in both directions, so acknowledgements wait behind payload.
 Long queues then leave links idle, and a tree has no spare capacity to catch up. So all streams get
-the same window, which is just enough for half of the node's rate.
+the same small share of the queues, which is just enough for half of the node's rate. What a longer
+path holds comes on top: with less a distant stream starves, and with more it starves the others.
 
 A queue that other traffic has built would starve such a window. A stream that moves its window
 slowly therefore tries a wider one now and then, and keeps it if it becomes much faster.
@@ -20,6 +21,16 @@ LOOK_MIN_S, LOOK_MAX_S = 0.005, 0.1
 
 SLOW_LOOK_BYTES, SLOW_LOOK_S = 512 << 10, 2.0
 """On a slow link it goes on doubling to the time of this many bytes, up to this limit."""
+
+LAN_RTT_S, PATH_RATIO, JITTER_S = 0.0003, 1.1, 0.002
+"""A round trip beyond the first time leads through routers. The path is then taken to hold what
+flows in this multiple of it, and in the second time."""
+
+SHARE_BYTES = 18 << 10
+"""The least share of the queues on such a path: that of a stream with two jumbo frames."""
+
+RISING_RATIO = 1.2
+"""While the rate of a stream rises by this factor, its window lets it double."""
 
 RTT_MAX_S = 0.015
 """A longer round trip within a site was probably measured behind payload."""
@@ -54,6 +65,8 @@ class StreamWindow:
     def __init__(self) -> None:
         self.run_bytes = 0
         """The length of the run that begins at this look."""
+        self.rtt_max_s = RTT_MAX_S
+        """The longest round trip that is believed."""
         self._start(0, -math.inf)
 
     def _start(self, arrived_bytes: int, now: float) -> None:
@@ -62,6 +75,8 @@ class StreamWindow:
         self._began_s = now
         self._best = 0.0
         """The highest recent rate, in bytes/s."""
+        self._risen = (now, 0.0)
+        """When the rate has last risen, and to what."""
         self._every_s = LOOK_MIN_S / 2
         self._looked = self._measured = (now, arrived_bytes)
         self._factor, self._pause, self._left = 1, 4, 4
@@ -78,18 +93,25 @@ class StreamWindow:
         now: float,
     ) -> int:
         """The window in bytes, when the connection has received `arrived_bytes` in all."""
+        rtt_s = min(rtt_s, self.rtt_max_s)
         if now > self.due_s + IDLE_S:
             self._start(arrived_bytes, now)
-            minimum = max(minimum, int(self.run_bytes * min(rtt_s, RTT_MAX_S) / FIRST_RUN_S))
+            minimum = max(minimum, int(self.run_bytes * rtt_s / FIRST_RUN_S))
         own_bytes_per_s = (arrived_bytes - self._looked[1]) / max(now - self._looked[0], LOOK_MIN_S)
         slow_s = min(SLOW_LOOK_S, SLOW_LOOK_BYTES / max(1.0, node_bytes_per_s))
         self._every_s = min(2 * self._every_s, max(LOOK_MAX_S, slow_s))
         self._looked, self.due_s = (now, arrived_bytes), now + self._every_s
-        rtt_s = min(rtt_s, RTT_MAX_S)
         flight_s = 2 * rtt_s + slack_s
         if now < self._began_s + 2 * MEASURE_S:  # the node's rate is not measured yet
             node_bytes_per_s = max(node_bytes_per_s, own_bytes_per_s)
         window = max(node_bytes_per_s / TREES * flight_s, own_bytes_per_s * 2 * rtt_s, minimum)
+        if node_bytes_per_s > RISING_RATIO * self._risen[1]:
+            self._risen = now, node_bytes_per_s
+        if rtt_s > LAN_RTT_S:
+            half = node_bytes_per_s / TREES
+            even = max(half * slack_s, SHARE_BYTES) + half * (PATH_RATIO * rtt_s + JITTER_S)
+            is_rising = now < self._risen[0] + 2 * (MEASURE_S + rtt_s)
+            window = max(window, even) if is_rising else even
         seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]
         if seconds >= TRIAL_S and moved_bytes >= TRIAL_WINDOWS * window * self._factor:
             self._measured, rate = self._looked, moved_bytes / seconds

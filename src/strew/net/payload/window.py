@@ -7,7 +7,7 @@ keep the link busy while the processes wait for a CPU.
 
 No window is less than twice what its connection delivered in a round trip, so that it never keeps a
 distant sender below the rate of the path. The windows of far links are left to the kernel,
-unless they feed this node's streams from close by.
+unless they carry a stream, or feed this node's streams from close by.
 
 The process sleeps until much of a slice has arrived (SO_RCVLOWAT). Else a link that is slower than
 the processor wakes it for every few packets, which costs more than hashing and writing them.
@@ -218,6 +218,7 @@ class Window:
         wanted = None
         if senders is None or self._feeds_streams(1e-6 * min_rtt_us):
             now = self._buckets.down.clock()
+            self._stream.rtt_max_s = math.inf if self.is_far else RTT_MAX_S
             wanted = self._stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
             )
