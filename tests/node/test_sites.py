@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import structs
 
 from strew.discovery.gossip.protocol import Member
 from strew.node.mesh import Mesh
@@ -18,7 +19,7 @@ from strew.protocol.messages import (
     Send,
 )
 from strew.protocol.sites import APART_S, Sites
-from strew.protocol.zones import canonical
+from strew.protocol.zones import canonical, network_of
 from tests.node.play import HIGHER, KEY, LOWER, Play, peer, planned, route_to
 
 LAN_S, WAN_S = 0.0002, 0.06
@@ -134,41 +135,65 @@ def test_members_that_are_not_linked_are_judged_by_their_zone():
     link(sites, "seen", "eu/rack3", WAN_S)
     zones = {"near": "", "far": "", "a": "", "b": "eu/rack2", "c": "eu/rack3", "d": "us/rack1"}
     members = [(PlanMember(name, "10.0.0.1", 1), zone) for name, zone in zones.items()]
-    assert [member.id for member, _ in sites.without_far(members)] == ["near", "b"]
+    assert [m.id for m, _ in sites.placed(members, near_only=True).members] == ["near", "b"]
+    named = sites.placed(members, near_only=False)
+    assert len(named.members) == 6
+    assert named.far_zones == {network_of("10.0.0.1"), "eu/rack3", "us/rack1"}
 
 
-def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
+def test_far_machines_without_a_zone_are_grouped_by_their_network():
+    sites = Sites("")
+    for name, host, rtt_s in (("near", "10.0.0.2", LAN_S), ("far", "10.0.1.2", WAN_S)):
+        sites.on_link(PeerId(name), "", rtt_s, 0.0, host=host)
+        sites.on_distance(PeerId(name), Distance(0, False), 0.0)
+    hosts = ("10.0.0.3", "10.0.1.3", "10.0.1.4", "10.0.2.3", "fd00:1::3", "fd00:1::4", "fd00:2::3")
+    named = sites.placed([(PlanMember(host, host, 1), "") for host in hosts], near_only=False)
+    zones = [zone for _, zone in named.members]
+    assert [zones.index(zone) for zone in zones] == [0, 1, 1, 3, 4, 4, 6]
+    assert named.far_zones == set(zones) - {""} and not zones[0]
+
+
+@pytest.mark.parametrize("cause", ["", "limit", "background", "slow"])
+def test_an_origin_plans_for_a_far_peer_unless_its_site_is_apart(cause):
     play = Play()
+    play.node.is_confined = lambda: cause == "limit"
+    play.node.slots.background = {KEY} if cause == "background" else ()
+    if cause == "slow":
+        play.node.sites.set_slow(play.now)
     for name, rtt_s in ((LOWER, LAN_S), (HIGHER, WAN_S)):
         play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, rtt_s))
         play.do(MessageReceived(name, Distance(0, False)))
     play.opens(have=40, origin=True)
     play.handed(peer(1), peer(9))
 
-    assert planned(play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)) == {LOWER}
-    assert planned(play.do(RoundTripFell(HIGHER, LAN_S)) + play.wait(0.5)) == {LOWER, HIGHER}
+    actions = play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.3)
+    assert planned(actions) == ({LOWER} if cause else {LOWER, HIGHER})
+    actions += play.do(RoundTripFell(HIGHER, LAN_S)) + play.wait(0.3)
+    assert planned(actions) == {LOWER, HIGHER}
     assert not play.node.participations[KEY].swarm.neighbours[HIGHER].is_far
 
 
 @pytest.mark.parametrize(
-    ("is_with_origin", "has_far_link", "wants_peers"),
-    [(True, False, False), (True, True, True), (False, False, True)],
+    ("is_with_origin", "far_link", "wants_peers"),
+    [(True, "", False), (True, "planned", False), (True, "apart", True), (False, "", True)],
 )
 def test_another_site_does_not_make_all_of_the_origins_site_look_for_peers(
-    is_with_origin, has_far_link, wants_peers
+    is_with_origin, far_link, wants_peers
 ):
     play = Play()
     play.opens()
     play.links(LOWER)
     play.joins(LOWER)
     play.do(MessageReceived(LOWER, Gateway(KEY, 1, is_with_origin, HIGHER)))
-    play.do(MessageReceived(LOWER, route_to()))
-    if has_far_link:
+    route = structs.replace(route_to(), origin=HIGHER, is_gateway=not is_with_origin)
+    play.do(MessageReceived(LOWER, route))
+    play.node.is_confined = lambda: far_link == "apart"
+    if far_link:
         play.links(peer(7).id)
         play.do(MessageReceived(peer(7).id, Distance(0, True)))
         play.joins(peer(7).id)
     part = play.node.participations[KEY]
-    assert part.swarm.is_pushed_to and part.swarm.spans_sites
+    assert part.swarm.is_pushed_to
     assert part.wants_peers(play.now) == wants_peers
 
 

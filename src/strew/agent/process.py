@@ -263,6 +263,7 @@ class Process:
             SendAnnounce: self.trackers.announce,
         }
         node.slots.background = network.links.priorities.background
+        node.is_confined = network.links.are_confined
         self.driver.drive(node, handlers)
         pace = LoopTurns()
         for stored in await in_thread(self.store.artifacts):

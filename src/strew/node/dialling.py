@@ -192,7 +192,7 @@ class Dialler:
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         if part is not None and _is_strained(part):
             has_few = len(part.swarm.neighbours) - part.swarm.shunned_count < FEW_NEIGHBOURS
-            is_needy = has_few or part.swarm.spans_sites or part.is_starved(now)
+            is_needy = has_few or part.swarm.links_sites or part.is_starved(now)
             room = min(room, is_needy * STRAINED_DIALS_MAX - len(self._dialling))
         dials: list[Dial] = []
         found: list[PeerId] = []

@@ -24,7 +24,7 @@ from strew.node.participation import Participation
 from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
 from strew.node.sources import PeerSources
-from strew.protocol.gateways import InletIsSlow, MemberIsFar, OriginWanted
+from strew.protocol.gateways import InletIsSlow, OriginWanted
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     Action,
@@ -50,7 +50,6 @@ from strew.protocol.messages import (
     LinkLost,
     LinkUp,
     Meet,
-    MembersNamed,
     MessageReceived,
     NeighbourJoined,
     NeighbourLeft,
@@ -140,6 +139,8 @@ class Node:
         self.zone = zone
         self.sites = Sites(canonical(zone))
         """Which peers are in other sites; to be read only."""
+        self.is_confined: Callable[[], bool] = lambda: False
+        """Whether a setting or a tunnel limits this node's links to other sites."""
         self.participations: dict[int, Participation] = {}
         self._undecided: dict[int, None] = {}
         """Swarms to which an event was passed since the last `decide`."""
@@ -208,12 +209,23 @@ class Node:
         """Do what `Discovery` returned, or pass it on."""
         for action in actions:
             if type(action) is JoinPeer:
-                self._join(action.swarm, action.peer)
+                self._join(action.swarm, action.peer, now)
             elif type(action) is PlanWith:
-                members = self.sites.without_far(action.event.members)
-                self._to_swarm(action.swarm, MembersNamed(members), now)
+                near_only = self._is_apart(action.swarm, now)
+                members = self.sites.placed(action.event.members, near_only=near_only)
+                self._to_swarm(action.swarm, members, now)
             else:
                 self._out_last.append(action)
+
+    def _is_apart(self, key: int, now: float) -> bool:
+        """Whether no stream of a swarm may pass between this site and another."""
+        gossip = self.gossip
+        return (
+            self.is_confined()
+            or key in self.slots.background
+            or self.sites.is_slow(now)
+            or bool(gossip is not None and gossip.me.nat)
+        )
 
     def _from_sites(self, actions: list[Action], now: float) -> None:
         """Pass on what `Sites` returned, and tell the swarms of links that are far or near now."""
@@ -226,7 +238,12 @@ class Node:
         neighbour = part.swarm.neighbours.get(peer)
         if neighbour is not None:
             joined = NeighbourJoined(
-                peer, neighbour.have, neighbour.zone, neighbour.publishes, neighbour.fit
+                peer,
+                neighbour.have,
+                neighbour.zone,
+                neighbour.publishes,
+                neighbour.fit,
+                is_apart=neighbour.is_apart,
             )
             self._meet(key, joined, now)
 
@@ -421,8 +438,10 @@ class Node:
             elif isinstance(action, OriginWanted):
                 self._from_discovery(self._discovery.connect_trackers(key, now), now)
                 self._look_ahead()
-            elif isinstance(action, InletIsSlow):
+            elif isinstance(action, InletIsSlow) and action.is_of_zone:
                 self._from_sites(self.sites.set_apart(now), now)
+            elif isinstance(action, InletIsSlow):
+                self.sites.set_slow(now)
             elif isinstance(action, Drop):
                 if self._ban(action.peer, action.ban, action.reason, now):
                     self._out.append(Disconnect(action.peer, action.reason))
@@ -455,13 +474,13 @@ class Node:
         part = self.participations[key] = Participation(swarm, event, now)
         chosen = self._first_neighbours(part)
         for peer in chosen if part.listed and not part.only_sources else ():
-            self._join(key, peer)  # before discovery, which would dial others instead
+            self._join(key, peer, now)  # before discovery, which would dial others instead
         self._from_discovery(self._discovery.on_opened(part, event, now), now)
         for peer in self._discovery.links:
             early = self._discovery.take_early_join(key, peer)
             was_joined = earlier is not None and peer in earlier.joined
             if early is not None or (peer in chosen if part.listed else was_joined):
-                self._join(key, peer)
+                self._join(key, peer, now)
             if early is not None:
                 self._admit(key, peer, early, now)
         if not part.listed:
@@ -504,7 +523,7 @@ class Node:
                 peer for peer in part.joined if event.notice and peer not in part.swarm.neighbours
             ]:
                 del part.joined[peer]  # its answer, if any, is to the earlier Join
-                self._join(key, peer)
+                self._join(key, peer, now)
         elif part.origin:
             return
         else:
@@ -520,7 +539,7 @@ class Node:
         for peer in list(part.joined):
             if not part.is_filled_from(self._address_of(peer)):
                 del part.joined[peer]
-                self._join(key, peer)
+                self._join(key, peer, now)
         for peer in list(part.swarm.neighbours):
             if part.is_filled_from(self._address_of(peer)):
                 self._to_swarm(key, SourceFound(peer), now)
@@ -552,14 +571,16 @@ class Node:
             return
         self._discovery.on_link_up(event, now)
         zone, sample = canonical(event.zone), self._discovery.sample
-        self._from_sites(self.sites.on_link(event.peer, zone, event.rtt_s, now, sample), now)
+        self._from_sites(
+            self.sites.on_link(event.peer, zone, event.rtt_s, now, sample, event.host), now
+        )
         for key, part in self.participations.items():
             if part.settled:
                 continue
             lacks = not part.swarm.have.complete
             is_wanted = (lacks and part.listed) or event.peer in part.swarm.awaited
             if is_wanted or ((lacks or part.origin) and self._is_named(key, event)):
-                self._join(key, event.peer)
+                self._join(key, event.peer, now)
 
     def _is_named(self, key: int, link: LinkUp) -> bool:
         """Whether the peer of a link was named for a swarm."""
@@ -625,7 +646,7 @@ class Node:
         if peer not in self._discovery.links:
             return  # its link was refused
         if join.swarm in self.participations:
-            self._join(join.swarm, peer)
+            self._join(join.swarm, peer, now)
             self._admit(join.swarm, peer, join, now)
         else:
             self._from_discovery(self._discovery.on_early_join(peer, join, now), now)
@@ -645,7 +666,7 @@ class Node:
             self._from_discovery(self._discovery.look_for_peers(key, now), now)
             self._look_ahead()
 
-    def _join(self, key: int, peer: PeerId) -> None:
+    def _join(self, key: int, peer: PeerId, now: float) -> None:
         """Tell a peer that this node takes part in a swarm, once for each link."""
         part = self.participations[key]
         if peer in part.joined or not self._is_allowed(key, peer):
@@ -654,7 +675,8 @@ class Node:
             part.ignored.remove(peer)
             self._out.append(Send(peer, Leave(key)))
         part.joined[peer] = part.swarm.have.bits
-        self._out.append(Send(peer, part.join_message(self.zone, self._address_of(peer))))
+        is_apart = self._is_apart(key, now)
+        self._out.append(Send(peer, part.join_message(self.zone, self._address_of(peer), is_apart)))
 
     def _is_allowed(self, key: int, peer: PeerId) -> bool:
         """Whether a peer may take part in a swarm: a fetch from named sources uses no others."""
@@ -682,7 +704,9 @@ class Node:
             self._ban(peer, Ban.BREACH, reason, now)
             self._out.append(Disconnect(peer, reason))
             return
-        joined = NeighbourJoined(peer, have, canonical(join.zone), join.origin, join.fit)
+        joined = NeighbourJoined(
+            peer, have, canonical(join.zone), join.origin, join.fit, is_apart=join.is_apart
+        )
         self._meet(key, joined, now)
         self._out += [Send(peer, have) for have in part.missed_haves(peer)]
 
@@ -691,14 +715,11 @@ class Node:
         peer, zone = joined.peer, joined.zone
         part, link = self.participations[key], self._discovery.links[peer]
         is_far = self.sites.is_far(peer)
+        is_apart = is_far and (joined.is_apart or self._is_apart(key, now) or self.is_hidden(peer))
         event = NeighbourJoined(
             *(peer, joined.have, zone, joined.origin, joined.fit, link.dialled),
-            *(link.host, link.port, is_far, self.sites.rtt_s(peer)),
+            *(link.host, link.port, is_far, self.sites.rtt_s(peer), is_apart),
         )
         self._to_swarm(key, event, now)
         if part.is_filled_from((link.host, link.port)):
             self._to_swarm(key, SourceFound(peer), now)
-        elif is_far and part.swarm.makes_plans:
-            takes_part = part.origin and joined.fit and not joined.have.complete
-            is_typical = takes_part and zone in self.sites.far_zones()
-            self._to_swarm(key, MemberIsFar(peer, zone if is_typical else None), now)

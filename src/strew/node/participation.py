@@ -159,8 +159,8 @@ class Participation:
         return any(n.publishes and not n.have.complete for n in neighbours)
 
     def relies_on_plan(self, now: float) -> bool:
-        """Whether a plan brings this node its chunks, or may soon do so. A plan connects only its
-        own site: with few other links, sites would not find their gateways and each other."""
+        """Whether a plan brings this node its chunks, or may soon do so. Sites that no plan
+        connects need more links, to find their gateways and each other."""
         swarm = self.swarm
         if self.origin or swarm.links_sites:
             return False
@@ -176,7 +176,7 @@ class Participation:
     def plans_alone(self) -> bool:
         """Whether this node is an origin that needs no more links than its plan has. It would spend
         its uplink on handshakes."""
-        return self.origin and not self.swarm.spans_sites
+        return self.origin and not self.swarm.links_sites
 
     def wants_peers(self, now: float) -> bool:
         """Whether trackers are asked for peers of this swarm. A node that has enough neighbours and
@@ -216,7 +216,7 @@ class Participation:
         starts = range(0, len(indexes), INDEXES_MAX)
         return [Have(self.swarm.key, indexes[start : start + INDEXES_MAX]) for start in starts]
 
-    def join_message(self, zone: str, address: Address) -> Join:
+    def join_message(self, zone: str, address: Address, is_apart: bool) -> Join:
         """The message that tells the peer at an address of this participation. To its sources a
         filling origin is a node that downloads from them alone."""
         to_source = self.is_filled_from(address)
@@ -230,6 +230,7 @@ class Participation:
             self.swarm.fit and not to_source,
             b"" if to_source else self.notice,
             self.listed,
+            is_apart,
         )
 
 

@@ -1,11 +1,11 @@
-"""Messages, events and actions with which the machines of a site share one download from other
+"""Messages and actions with which the machines of a site share one download from other
 sites (strew.swarm.sites.election)."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from strew.protocol.messages import Action, Event, PeerId, PlanMember, Wire, ZoneText
+from strew.protocol.messages import Action, PlanMember, Wire, ZoneText
 
 
 class Prospect:
@@ -57,17 +57,9 @@ class Feeders(Wire, frozen=True, array_like=True, gc=False):
 
 class Inlet(Wire, frozen=True, array_like=True, gc=False):
     """To machines of the same zone: whether chunks from other zones reach the sender far more
-    slowly than those from its own."""
+    slowly than those from its own. To a child in another site: it does not keep up."""
 
     is_slow: bool
-
-
-class MemberIsFar(Event, frozen=True, gc=False):
-    """For an origin's plan: a machine is in another site. With `zone`, others of that zone may be
-    too, unless they were seen to be near."""
-
-    peer: PeerId
-    zone: str | None = None
 
 
 class OriginWanted(Action, frozen=True, gc=False):
@@ -77,4 +69,7 @@ class OriginWanted(Action, frozen=True, gc=False):
 
 
 class InletIsSlow(Action, frozen=True, gc=False):
-    """The link into this node's zone is slow: the zone is to be a site of its own."""
+    """The link into this node's site is slow. If it only leads into its zone, that zone is to be a
+    site of its own."""
+
+    is_of_zone: bool

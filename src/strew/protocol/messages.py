@@ -85,6 +85,8 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     `notice` says, signed, under which name the artifact is about to be published. A swarm that is
     not `listed` is known to no tracker, gossip or hash table. Either asks a receiver that is not in
     the swarm to take part (`Invited`).
+
+    `is_apart`: no stream may pass between the sender's site and another (strew.swarm.sites).
     """
 
     artifact: str
@@ -95,6 +97,7 @@ class Join(Wire, frozen=True, array_like=True, gc=False):
     fit: bool = True
     notice: bytes = b""
     listed: bool = True
+    is_apart: bool = False
 
 
 class Leave(Wire, frozen=True, array_like=True, gc=False):
@@ -194,7 +197,8 @@ class Tick(Event, frozen=True, gc=False):
 
 class NeighbourJoined(Event, frozen=True, gc=False):
     """A connected peer has joined this swarm, or is now `is_far` or no longer (protocol.sites).
-    It listens at `host` and `port`, unless that is 0."""
+    It listens at `host` and `port`, unless that is 0. `is_apart`: see `Join`; it is set if either
+    end says so."""
 
     peer: PeerId
     have: Bitfield
@@ -206,6 +210,7 @@ class NeighbourJoined(Event, frozen=True, gc=False):
     port: int = 0
     is_far: bool = False
     rtt_s: float = 0.0
+    is_apart: bool = False
 
 
 class SourceFound(Event, frozen=True, gc=False):
@@ -337,6 +342,8 @@ class MembersNamed(Event, frozen=True, gc=False):
 
     members: tuple[tuple[PlanMember, str], ...]
     """The machines with their zones."""
+    far_zones: frozenset[str] = frozenset()
+    """Those of their zones that are in other sites."""
 
 
 # --- actions of a swarm -------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Decides which linked peers are *far*: in another site than this node.
 
-Within a site chunks are pushed, and between sites they are requested once (strew.swarm.sites).
+Each chunk enters a site once (strew.swarm.sites), and a far link is tuned for distance.
 The first of these rules that applies decides:
 
 1. Machines with the same zone are near.
@@ -22,8 +22,16 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from strew.protocol.messages import Action, Distance, DistanceChanged, PeerId, PlanMember, Send
-from strew.protocol.zones import parent_of
+from strew.protocol.messages import (
+    Action,
+    Distance,
+    DistanceChanged,
+    MembersNamed,
+    PeerId,
+    PlanMember,
+    Send,
+)
+from strew.protocol.zones import network_of, parent_of
 
 NEAR_S = 0.003
 """The longest round trip within a site. Racks are 0.1 to 0.5 ms apart, the availability zones of a
@@ -31,19 +39,20 @@ cloud region up to 2 ms."""
 
 EVEN_RATIO, EVEN_MAX_S = 2.0, 0.015
 """Where even the closest peer is farther, as in an overlay network, a site has round trips up to
-this multiple of the shortest, and up to this time. Beyond that push cannot fill a link."""
+this multiple of the shortest, and up to this time."""
 
 FAR_ZONE_RATIO = 0.125
 """If this share of the linked machines of a zone is far, others of that zone may be too. Machines
 without a zone count as one zone."""
 
 APART_S = 3600.0
-"""How long a zone with a slow link is a site of its own. Then push is tried again."""
+"""How long a slow link into a site or a zone is remembered. Then streams are tried again."""
 
 
 @dataclass(slots=True)
 class _Link:
     zone: str
+    host: str
     rtt_s: float
     sent: Distance | None = None
     received: Distance | None = None
@@ -70,7 +79,7 @@ class Sites:
         self._parent_within_s = -1.0 if zone else NEAR_S
         """A peer with a zone that is this close decides `_parent`."""
         self._near_s = EVEN_MAX_S
-        self._apart_until_s = -math.inf
+        self._apart_until_s = self._slow_until_s = -math.inf
         self._is_apart = False
         self._sample: dict[PeerId, float] = {}
         """The shortest round trip to each sampled member so far; infinite before its first link."""
@@ -92,34 +101,47 @@ class Sites:
         links = self._links.items()
         return [peer for peer, link in links if link.received is not None and link.is_far == far]
 
-    def far_zones(self) -> set[str]:
-        """The zones whose machines cannot be taken to be in this site."""
-        linked = Counter(link.zone for link in self._links.values())
-        far = Counter(link.zone for link in self._links.values() if link.is_far)
-        return {zone for zone, count in far.items() if count >= FAR_ZONE_RATIO * linked[zone]}
+    def is_slow(self, now: float) -> bool:
+        """Whether the link of this site has lately been slower than its machines."""
+        return self._is_apart or now < self._slow_until_s
 
-    def without_far(
-        self, members: Sequence[tuple[PlanMember, str]]
-    ) -> tuple[tuple[PlanMember, str], ...]:
-        """Those of these machines, each given with its zone, that are likely to be in this site.
-        For one that is not linked its zone decides."""
-        far_zones = self.far_zones()
+    def set_slow(self, now: float) -> None:
+        self._slow_until_s = now + APART_S
+
+    def placed(self, members: Sequence[tuple[PlanMember, str]], *, near_only: bool) -> MembersNamed:
+        """These machines for a plan, each given with its zone. One that is not linked is taken to
+        be where the linked ones of its zone are, or else those of its network."""
+        links = self._links.values()
+        linked = Counter(link.zone for link in links)
+        far = Counter(link.zone for link in links if link.is_far)
+        far_zones = {zone for zone, count in far.items() if count >= FAR_ZONE_RATIO * linked[zone]}
         far_zones.update(filter(self._has_other_parent, {zone for _, zone in members}))
-        links = ((member, self._links.get(PeerId(member[0].id))) for member in members)
-        return tuple(
-            member
-            for member, link in links
-            if not (link.is_far if link is not None else member[1] in far_zones)
-        )
+        near_networks = {network_of(link.host) for link in links if not link.is_far}
+        placed, placed_far = [], set()
+        for member, zone in members:
+            link = self._links.get(PeerId(member.id))
+            is_far = link.is_far if link is not None else zone in far_zones
+            if is_far and (zone or network_of(member.host) not in near_networks):
+                zone = zone or network_of(member.host)
+                placed_far.add(zone)
+            if not (is_far and near_only):
+                placed.append((member, zone))
+        return MembersNamed(tuple(placed), frozenset(placed_far))
 
     def _has_other_parent(self, zone: str) -> bool:
         return bool(zone) and self._parent is not None and parent_of(zone) != self._parent
 
     def on_link(
-        self, peer: PeerId, zone: str, rtt_s: float, now: float, sample: Sequence[PeerId] = ()
+        self,
+        peer: PeerId,
+        zone: str,
+        rtt_s: float,
+        now: float,
+        sample: Sequence[PeerId] = (),
+        host: str = "",
     ) -> list[Action]:
         """A link is up. `sample` are the random members to which this node keeps links."""
-        self._links[peer] = _Link(zone, math.inf)
+        self._links[peer] = _Link(zone, host, math.inf)
         self._sample = {
             member: min(self._sample.get(member, math.inf), self._rtt_s_if_linked(member))
             for member in sample

@@ -89,6 +89,8 @@ class Finding:
     """These children lag, which may also be the reporter's fault."""
     WRONG: Final = 4
     """These parents send wrong chunks, or none of those that they have."""
+    APART: Final = 5
+    """The reporter's site has a gateway, and takes no streams from other sites."""
 
 
 class Report(Wire, frozen=True, array_like=True, gc=False):

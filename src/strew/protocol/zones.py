@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Collection
 from functools import lru_cache
 
@@ -15,6 +16,17 @@ def levels_of(zone: str) -> list[str]:
 def canonical(zone: str) -> str:
     """The form in which zones are compared: `eu/fra` for `EU/fra/`."""
     return "/".join(levels_of(zone)).lower()
+
+
+@lru_cache(maxsize=16384)
+def network_of(host: str) -> str:
+    """What stands for the zone of a far machine that has none: the first 24 bits of its address, or
+    the first 64 with IPv6."""
+    try:
+        packed = ipaddress.ip_address(host).packed
+    except ValueError:
+        return host
+    return packed[: 3 if len(packed) == 4 else 8].hex(".")
 
 
 def parent_of(zone: str) -> str:

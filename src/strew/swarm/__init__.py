@@ -1,8 +1,8 @@
 """Schedules the chunks of one artifact on one node, without input or output.
 
 *Push* streams new chunks down two trees that the origin plans. *Pull* brings all other chunks on
-request. Both work within a site, and a gateway fetches between sites (`sites`). `swarm.swarm` lists
-the modules, and each constant says what another value would cost.
+request, within a site. A site that cannot keep up with the trees fetches through a gateway
+(`sites`). `swarm.swarm` lists the modules, and each constant says what another value would cost.
 
 Push alone would depend on the plan, and on every machine above the receiver. Pull alone costs a
 round trip for each chunk, and leaves gaps on uplinks. With both, a failure of push costs time and

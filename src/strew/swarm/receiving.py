@@ -68,7 +68,8 @@ class Receiving:
         elif state.was_complete and not state.have.complete:
             is_wanted = False  # the sender is not to blame
         elif event.role == Role.STREAMED:
-            is_wanted = sender is not None and self._on_streamed(sender, event, now)
+            parent = state.find(event.peer)
+            is_wanted = parent is not None and self._on_streamed(parent, event, now)
         elif event.peer in state.far:
             is_wanted = self._on_far(state.far[event.peer], index, now)
         elif sender is None:  # its Join travels on the other connection
@@ -126,15 +127,17 @@ class Receiving:
     def on_stored(self, event: ChunkStored, now: float) -> None:
         state, run = self._state, range(event.index, event.index + event.count)
         sender, far = state.neighbours.get(event.peer), state.far.get(event.peer)
-        if event.role == Role.STREAMED and sender is not None:
-            self._push.parents.on_stored(sender, run, now)
+        if event.role == Role.STREAMED:
+            sender, far = sender or far, None
+            if sender is not None:
+                self._push.parents.on_stored(sender, run, now)
         if event.role != Role.STREAMED or state.incoming.senders():
             for index in run:
-                self._pull.on_stored(sender, index, now)
+                self._pull.on_stored(state.neighbours.get(event.peer), index, now)
             if event.role == Role.PROBE:
                 state.actions.append(Send(event.peer, Passed(event.swarm, event.index)))
         if state.far:
-            for index in run:
+            for index in run if state.imports.senders() else ():
                 self._importing.on_stored(far, index, now)
             self._planning.election.on_stored(now, from_far=far is not None)
         sender, chunks, new_bytes = sender or far, bits_of_run(run), state.bytes_of(run)

@@ -29,7 +29,7 @@ from typing import Any
 
 from strew.content.bitfield import Bitfield, bits_of
 from strew.errors import ProtocolError
-from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, MemberIsFar
+from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet
 from strew.protocol.messages import (
     Action,
     BadChunk,
@@ -101,6 +101,10 @@ STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
 it has timed a hop, the pauses grow with the time that it has waited."""
 
 
+_OF_PLANS = frozenset((Route, Unroute, Subscribe, Unsubscribe, Report, Enrol, Inlet))
+"""The messages that mean the same from a neighbour of any site."""
+
+
 class Swarm:
     """Decides which chunks of one artifact this node requests and sends.
 
@@ -140,7 +144,7 @@ class Swarm:
         self._filling = Filling(state)
         self._serving = RequestServing(state, self._haves)
         self._border = Border(state, self._haves, self._planning, stall_s)
-        self._inlet = InletWatch(state, self._planning.election)
+        self._inlet = InletWatch(state, self._planning.election, self._push.parents)
         self._handover = HandOver(state)
         self._misbehaviour = Misbehaviour(state)
         self._receiving = Receiving(
@@ -168,7 +172,6 @@ class Swarm:
             ChunkSent: self._on_sent,
             ChunkNotSent: self._on_not_sent,
             MembersNamed: self._planning.on_members,
-            MemberIsFar: self._planning.on_far,
             BasesKnown: self._border.on_bases,
             BecameOrigin: self._on_became_origin,
             SourceFound: self._on_source,
@@ -239,6 +242,7 @@ class Swarm:
         state = self._state
         if self._push.planner is not None:
             self._push.planner.decide(now)
+        self._border.exporting.greet()
         if state.neighbours:
             if state.slots.free <= 0 or state.withheld:
                 self._serving.close()
@@ -286,9 +290,7 @@ class Swarm:
             **self.traffic(),
             "ungiven": (push.relay.wanted & state.have.bits).bit_count() if state.origin else 0,
             "plan_version": (push.planner or push.parents).version,
-            "neighbours": [
-                self._snapshot_of(n) for n in (*state.neighbours.values(), *state.far.values())
-            ],
+            "neighbours": [self._snapshot_of(n) for n in state.of_all_sites()],
         }
 
     def _snapshot_of(self, neighbour: Neighbour) -> dict[str, Any]:
@@ -384,16 +386,10 @@ class Swarm:
         return len([n for n in self._state.neighbours.values() if n.stalls >= STALLS_MAX])
 
     @property
-    def spans_sites(self) -> bool:
-        """Whether this node knows that machines of another site take part."""
-        return bool(self._state.far or self._planning.election.gateway.node)
-
-    @property
     def links_sites(self) -> bool:
-        """Whether this node may have to link its site with others. It need not if it is in the
-        origin's site and has only heard of them."""
-        gateway = self._planning.election.gateway
-        return bool(self._state.far or (gateway.node and not gateway.is_origin))
+        """Whether this node may have to link its site with others. It need not while the origin's
+        plan covers all sites that it knows."""
+        return self._planning.election.has_own or any(n.is_apart for n in self._state.far.values())
 
     def needs(self, peer: PeerId) -> bool:
         """Whether something is missing here that no reliable neighbour but this peer has."""
@@ -500,6 +496,9 @@ class Swarm:
         if known is not None and event.origin and not (known.publishes or has_moved):
             self._on_new_origin(known, event)
             return
+        if known is not None and has_moved and known.is_far:
+            self._on_near(known, now)
+            return
         if known is not None and has_moved:
             self._haves.catch_up(known)
             self._on_left(NeighbourLeft(event.peer), now)
@@ -512,6 +511,7 @@ class Swarm:
             host=event.host,
             port=event.port,
             is_far=event.is_far,
+            is_apart=event.is_apart,
             rtt_s=event.rtt_s,
         )
         self._misbehaviour.on_joined(neighbour)
@@ -526,6 +526,15 @@ class Swarm:
             self._pull.readers.on_joined(neighbour, now)
             self._planning.on_joined(neighbour, now)
         self._push.children.on_joined(neighbour, now)
+
+    def _on_near(self, neighbour: Neighbour, now: float) -> None:
+        """A far neighbour has turned out to be in this site. Its streams go on."""
+        self._border.remove(neighbour)
+        neighbour.move_near(self._state.zone)
+        self._state.add_neighbour(neighbour)
+        self._haves.catch_up(neighbour)
+        self._pull.readers.on_joined(neighbour, now)
+        self._planning.on_joined(neighbour, now)
 
     def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:
         """Note that a neighbour has become the origin (`BecameOrigin`). What is under way goes
@@ -554,20 +563,19 @@ class Swarm:
         neighbour = self._state.find(event.peer)
         if neighbour is not None:
             self._forget(neighbour)
-            if not neighbour.is_far:
-                self._planning.on_left(neighbour, now)
+            self._planning.on_left(neighbour, now)
             for source in self._state.sources.values():
                 self._push.parents.on_source(source, now)
 
     def _forget(self, neighbour: Neighbour) -> None:
         state = self._state
         self._misbehaviour.on_left(neighbour)
+        self._push.relay.on_left(neighbour.id)
+        self._push.parents.on_left(neighbour)
         if neighbour.is_far:
             self._border.remove(neighbour)
             return
         self._inlet.on_left(neighbour.id)
-        self._push.relay.on_left(neighbour.id)
-        self._push.parents.on_left(neighbour)
         state.cancel_sends(neighbour)
         self._pull.on_left(neighbour)
         self._filling.on_left(neighbour.id)
@@ -577,8 +585,8 @@ class Swarm:
     def _on_message(self, event: MessageReceived, now: float) -> None:
         if type(event.message) is Leave:
             self._border.bases.on_leave(event.peer)
-        neighbour = self._state.neighbours.get(event.peer)
-        if neighbour is None:
+        neighbour = self._state.find(event.peer)
+        if neighbour is None or (neighbour.is_far and type(event.message) not in _OF_PLANS):
             self._on_other_message(event, now)
             return
         if type(event.message) is Leave:
@@ -599,11 +607,14 @@ class Swarm:
                 self._planning.remove(event.peer)
                 self._push.children.on_gone(event.peer, now)
         elif type(message) is Leave:
-            self._forget(far)
+            self._on_left(NeighbourLeft(event.peer), now)
         elif type(message) is BadChunk:
             self._on_bad(far, message, now)
         else:
             self._border.on_message(far, message, now)
+            if type(message) is Have or type(message) is Gateway:
+                self._push.relay.unsubscribe(far.id, far.have.bits)
+                self._inlet.on_news(far, now)
 
     def _on_have(self, neighbour: Neighbour, message: Have, now: float) -> None:
         state = self._state

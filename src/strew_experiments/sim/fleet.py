@@ -252,9 +252,10 @@ class SimFleet:
     def _identity(self, host: Host) -> _Identity:
         number, knows_zone = host.number, self.config.sites.zones
         has_zone = knows_zone == "all" or (knows_zone == "all but origin" and number > 0)
+        network = (number >> 16 | self.config.sites.site_of(host.rack) << 1) & 255
         member = Member(
             PeerId(f"{self.world.rng.getrandbits(128):032x}"),
-            f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}",
+            f"10.{network}.{number >> 8 & 255}.{number & 255}",
             PORT,
             self.network.topology.name_of(host.rack) if has_zone else "",
             FOLLOWS,
@@ -282,6 +283,8 @@ class SimFleet:
             incarnation=me.incarnation,
             known=() if machine.cold else self._known,
         )
+        is_behind_nat = config.sites.nat and config.sites.site_of(identity.host.rack) > 0
+        node.is_confined = lambda: is_behind_nat  # a real node learns it from its seeds
         peer = SimPeer(self._shared, node, identity.host, (me.host, PORT))
         self._shared.peers[peer.address] = peer
         self.datagrams.listen(peer)

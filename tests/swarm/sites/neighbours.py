@@ -15,8 +15,10 @@ LARGE_BYTES = START_BYTES // 2
 """Two such chunks fill a window, so a sender whose window is miscounted soon gets no request."""
 
 
-def joins(board, name, have=(), *, far=False, zone="", origin=False):
+def joins(board, name, have=(), *, far=False, zone="", origin=False, apart=True):
+    """A neighbour comes. If it is far, no stream may pass its link unless `apart` is false."""
     address = {"host": "10.0.0.2", "port": 7301, "is_far": far, "rtt_s": RTT_S * far}
+    address["is_apart"] = far and apart
     return board.play(NeighbourJoined(PeerId(name), board.bits(have), zone, origin, **address))
 
 

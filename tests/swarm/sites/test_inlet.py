@@ -24,7 +24,7 @@ def look(board):
     board.now += LOOK_EVERY_S
     actions = board.swarm.handle(Tick(), board.now)
     sent = [action for action in actions if isinstance(getattr(action, "message", None), Inlet)]
-    return {action.peer: action.message.is_slow for action in sent}, InletIsSlow() in actions
+    return {action.peer: action.message.is_slow for action in sent}, InletIsSlow(True) in actions
 
 
 @pytest.mark.parametrize(

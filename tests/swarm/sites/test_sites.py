@@ -171,7 +171,7 @@ def test_a_zone_is_slow_only_if_most_of_its_machines_find_that():
     for is_slow in (False, True):
         board.receives("a", Inlet(KEY, is_slow))
         board.now += 0.3
-        assert (InletIsSlow() in board.swarm.handle(Tick(), board.now)) == is_slow
+        assert (InletIsSlow(True) in board.swarm.handle(Tick(), board.now)) == is_slow
 
 
 # --- requests ------------------------------------------------------------------------------------
@@ -303,7 +303,7 @@ def test_far_requests_take_no_slot_and_have_a_limit():
     assert board.slots.free == board.slots.limit
 
 
-def test_an_origin_pushes_nothing_to_another_site():
+def test_an_origin_pushes_nothing_to_a_site_that_is_apart():
     board = Board(origin=True)
     lines = joins(board, "x", far=True) + board.names("x") + board.wait(1.0)
     assert not containing(lines, "<<") and not containing(lines, "Route")

@@ -194,6 +194,10 @@ class Links:
                         self._pacer.swarm_crosses(swarm, partial(self._is_awaited, swarm))
             link.send(action.message)
 
+    def are_confined(self) -> bool:
+        """Implements strew.node.node.Node.is_confined."""
+        return self._pacer.has_site_rate or self._pacer.is_background or bool(self.port.tunnels)
+
     def _is_small(self, swarm: int) -> bool:
         manifest = self._swarms.manifests.get(swarm)
         return manifest is not None and manifest.size_bytes <= SMALL_BYTES

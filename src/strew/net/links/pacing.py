@@ -189,7 +189,7 @@ class Pacer:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or self._loop.time
         self._site = SiteRate(me, site_rate, clocks.unix_ns() // 1_000_000)
-        self._is_background = is_background
+        self.is_background = is_background
         self.background: set[int] = set()
         """The keys of the swarms that were pushed in the background."""
         self.is_small: Callable[[int], bool] = lambda swarm: False
@@ -225,9 +225,9 @@ class Pacer:
 
     def link_up(self, link: PacedLink) -> None:
         """Begin to pace a link. To be called after the node has sent its `Distance`."""
-        state = self._links[link] = _Link(link, self._is_background)
+        state = self._links[link] = _Link(link, self.is_background)
         link.set_background(self.background)
-        link.send(Priority(0, self._is_background))
+        link.send(Priority(0, self.is_background))
         self._apply(state)
 
     def link_lost(self, link: PacedLink) -> None:
@@ -258,7 +258,7 @@ class Pacer:
 
     def swarm_crosses(self, swarm: int, is_awaited: IsAwaited) -> None:
         """Let a small foreground transfer pass when this node joins its swarm on a far link."""
-        if self.is_small(swarm) and not (self._is_background or swarm in self.background):
+        if self.is_small(swarm) and not (self.is_background or swarm in self.background):
             self._let_pass(swarm, is_awaited)
 
     def slice_arrives(self, link: PacedLink, swarm: int) -> None:
@@ -289,7 +289,7 @@ class Pacer:
                 )
                 yielding.add_sample(queued_s)
             case Priority():
-                state.is_background = self._is_background or message.is_background
+                state.is_background = self.is_background or message.is_background
                 if state.is_distant and not state.is_greeted:
                     link.set_distant()
                 state.is_greeted = True

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from strew.limits.bounded import BoundedMap
+from strew.protocol.gateways import Inlet
 from strew.protocol.messages import DialFailed, Meet, PeerId, PlanMember
 from strew.protocol.streams import (
     NO_PLAN,
@@ -26,6 +27,7 @@ from strew.swarm.push.lag import LagWatch
 from strew.swarm.push.relay import Relay
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import STARTS_ROUND_TRIPS, Timeout
 
 ABSENT_S, ABSENT_MAX_S, ABSENT_RATIO = 0.4, 8.0, 0.04
 """A child that does not subscribe is gone when this share of the file has passed, within these
@@ -40,6 +42,9 @@ place. Higher: frozen roots of the trees stop the whole push for longer."""
 
 REPORTED_S = 5.0
 """A child that lags is reported for this long. The origin keeps one that delays nobody."""
+
+ANSWER = Timeout(2.0, 0.05)
+"""A far child that lags has this many round trips to leave the plan with its site."""
 
 MISSED_MAX = 64
 """Absent children that are remembered, to be reported when they come."""
@@ -98,6 +103,8 @@ class Children:
         self._children: dict[tuple[int, PeerId], _Child] = {}
         self._lag = LagWatch(state, relay)
         self._lagging: tuple[PeerId, ...] = ()
+        self._told_s: dict[PeerId, float] = {}
+        """Since when the children of `_lagging` are told so."""
         self._missed: BoundedMap[PeerId, None] = BoundedMap(MISSED_MAX)
         self._reports_until_s = 0.0
         self.plan = NO_PLAN
@@ -110,8 +117,8 @@ class Children:
     @property
     def are_complete(self) -> bool:
         """Whether all children have the whole file."""
-        neighbours = self._state.neighbours
-        return all(p in neighbours and neighbours[p].have.complete for _, p in self._children)
+        children = [self._state.find(peer) for _, peer in self._children]
+        return all(child is not None and child.have.complete for child in children)
 
     def need_uplink(self, now: float) -> bool:
         """Whether chunks wait for children, and requests have had their share of the uplink."""
@@ -161,7 +168,7 @@ class Children:
         neighbour = state.find(PeerId(child.member.id))
         if neighbour is None:
             state.actions.append(Meet(state.key, (child.member,)))
-        elif neighbour.takes_streams:
+        elif neighbour.takes_streams and not (neighbour.is_far and child.route.is_gateway):
             state.send(neighbour, child.route)
             child.told_s = min(child.told_s, now)
         else:
@@ -175,7 +182,7 @@ class Children:
     def _dismiss(self, tree: int, peer: PeerId) -> None:
         state = self._state
         self._relay.unsubscribe(peer, self._children.pop((tree, peer)).chunks)
-        neighbour = state.neighbours.get(peer)
+        neighbour = state.find(peer)
         if neighbour is not None:
             state.send(neighbour, Unroute(state.key, tree))
 
@@ -253,11 +260,25 @@ class Children:
         if lagging != self._lagging:
             self._lagging, self._reports_until_s = lagging, now + REPORTED_S + state.hop.silence_s
         if lagging and now < self._reports_until_s:
-            self._report(finding, lagging, now)
+            self._report_lagging(finding, now)
+
+    def _report_lagging(self, finding: int, now: float) -> None:
+        """A child in another site hears of it first. If its link is at fault, its whole site leaves
+        the plan (strew.swarm.sites.inlet), and no machine is to blame."""
+        state, told = self._state, self._told_s
+        self._told_s = {peer: told.get(peer, now) for peer in self._lagging}
+        is_due = True
+        for peer in self._lagging:
+            if (child := state.far.get(peer)) is not None:
+                is_due &= now > self._told_s[peer] + ANSWER.seconds(child.rtt_s)
+                state.send(child, Inlet(state.key, is_slow=True))
+        if is_due:
+            self._report(finding, self._lagging, now)
 
     def _is_overdue(self, child: _Child, now: float) -> bool:
         state, absent_s = self._state, now - child.since_s
-        if absent_s < ABSENT_S + state.hop.busy_s:
+        rtt_s = max([neighbour.rtt_s for neighbour in state.far.values()], default=0.0)
+        if absent_s < ABSENT_S + state.hop.busy_s + STARTS_ROUND_TRIPS * rtt_s:
             return False
         passed_bytes = self._flowed_bytes - child.since_bytes
         size_bytes = state.average_bytes * len(state.lengths)

@@ -33,6 +33,9 @@ longer."""
 UNEVEN_BYTES = 320 << 10
 """Up to this much, the runs and the share add up. On a slow link TCP alone causes such a lag."""
 
+ZONES_UNEVEN_BYTES = 1 << 20
+"""Streams with different round trips share a link so unevenly that a child may lag this much."""
+
 STILL_S = 2.0
 """A child that takes nothing for this long is behind, even if nothing can be compared with it."""
 
@@ -56,6 +59,7 @@ class LagWatch:
         self._relay = relay
         self._lags: dict[Subscriber, _Lag] = {}
         self._inflow_bytes = 0
+        self._spans_zones = False
 
     def look(self, streams: Mapping[PeerId, int], now: float) -> tuple[int, tuple[PeerId, ...]]:
         """The children that lag, and the `Finding`. `streams` says how many each child gets."""
@@ -65,6 +69,7 @@ class LagWatch:
             for peer, each in relay.subscribers.items()
             if peer in streams
         }
+        self._spans_zones = bool(state.far) or not all(n.near for n in state.neighbours.values())
         # chunks that were served on request took the children's share of the uplink
         inflow_bytes = state.streamed_bytes - (state.sent_bytes - relay.sent_bytes)
         due_bytes = INFLOW_RATIO * (inflow_bytes - self._inflow_bytes) / TREES
@@ -95,10 +100,12 @@ class LagWatch:
         runs_bytes = LAG_RUNS * self._relay.run_bytes(subscriber)
         share_bytes = LAG_RATIO * state.average_bytes * len(state.lengths)
         allowed_bytes = max(runs_bytes, share_bytes, min(runs_bytes + share_bytes, UNEVEN_BYTES))
+        if self._spans_zones:
+            allowed_bytes = max(allowed_bytes, ZONES_UNEVEN_BYTES)
         lag_s = (now - lag.since_s) * lag.lag_bytes / max(lag.due_bytes, lag.lag_bytes, 1.0)
         still_s = now - max(lag.since_s, subscriber.moved_s)
         still_max_s = max(STILL_S, 2 * state.hop.silence_s) if state.hop.known else 2 * UNTIMED_S
-        allowed_s = LAG_S + state.hop.busy_s
+        allowed_s = LAG_S + state.hop.busy_s + subscriber.neighbour.starts_s
         if state.hop.busy_s > BUSY_S and lag.due_bytes > BUSY_BYTES_PER_S * (now - lag.since_s):
             allowed_s += BUSY_LAG_S
         excess = min(lag.lag_bytes / allowed_bytes, lag_s / allowed_s)

@@ -9,14 +9,15 @@ stand in batches of their own, after all others.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PlanMember
 from strew.protocol.streams import MEMBERS_MAX, is_dialable
-from strew.swarm.push.trees import Trees, alone
+from strew.protocol.zones import levels_of
+from strew.swarm.push.trees import Group, Trees, alone
 
 LEFT_OUT = Backoff(15.0, 240.0)
 """The time for which a failing machine has no place."""
@@ -43,6 +44,7 @@ class PlanMembers:
         self._left_out_until_s: dict[str, float] = {}
         self._batches: dict[str, list[list[str]]] = {zone: []}
         self._other_zones: list[str] = []
+        self._far_zones: set[str] = set()
         self._open: dict[tuple[str, bool], list[str]] = {}
         """By zone, and by whether they have failed: the batch that new machines join."""
         self.changed = False
@@ -69,6 +71,10 @@ class PlanMembers:
 
     def zone_of(self, peer: str) -> str:
         return self._present[peer].zone
+
+    def set_far(self, zones: Iterable[str]) -> None:
+        """Let these zones follow all zones of this site, which then waits for no distant one."""
+        self._far_zones.update(filter(None, zones))
 
     def has_failed(self, peer: str) -> bool:
         """Whether a machine has lost its place, now or before."""
@@ -158,14 +164,23 @@ class PlanMembers:
                 self._other_zones[self._other_zones.index(zone)] = self._other_zones[-1]
                 self._other_zones.pop()
         trees = Trees()
-        groups = {
-            zone: [trees.in_parallel(list(map(alone, batch))) for batch in batches]
-            for zone, batches in self._batches.items()
-        }
-        others = [trees.in_series(groups[zone]) for zone in self._other_zones]
-        rest = [trees.in_parallel(others)] if others else []
-        trees.in_series([alone(self._me), *groups[self._zone], *rest])
+        self._wire(trees, [self._zone, *self._other_zones], 0)
         return trees
+
+    def _wire(self, trees: Trees, zones: list[str], level: int) -> Group:
+        """Wire zones that agree above this level. The origin's zone, if it is among them, is the
+        first. It feeds the others of its site, and these feed the far ones."""
+        if len(zones) == 1:
+            batches = [trees.in_parallel(list(map(alone, b))) for b in self._batches[zones[0]]]
+            return trees.in_series([alone(self._me)] * (zones == [self._zone]) + batches)
+        parts: dict[tuple[str, ...], list[str]] = {}
+        for zone in zones:
+            parts.setdefault(tuple(levels_of(zone)[level : level + 1]), []).append(zone)
+        own, near, far = list[Group](), list[Group](), list[Group]()
+        for part in parts.values():
+            groups = own if part[0] == self._zone else far if self._far_zones >= {*part} else near
+            groups.append(self._wire(trees, part, level + 1))
+        return trees.in_series([trees.in_parallel(groups) for groups in (own, near, far) if groups])
 
     def _place(self, known: _Known) -> None:
         zone = known.zone

@@ -55,6 +55,8 @@ class _Stream:
     cursor: int = 0
     """The chunk after the last one that it has brought."""
     first: int = 0
+    began_s: float = math.inf
+    """When its first run was stored."""
     wrong: int = 0
     """Chunks that its parent has sent wrongly. They are left to pull."""
     is_stalled: bool = False
@@ -99,7 +101,7 @@ class Parents:
         """The parent in a tree, or else the last one."""
         stream = self._streams.get(tree)
         if stream is not None and stream.former is not None:
-            return self._state.neighbours.get(stream.former)
+            return self._state.find(stream.former)
         return self.of(tree)
 
     def carrying(self, chunks: int) -> list[Neighbour]:
@@ -239,6 +241,9 @@ class Parents:
         for stream in self._streams.values():
             if stream.parent is sender and stream.chunks & chunks:
                 stream.heard_s, stream.cursor = now, run.stop
+                stream.began_s = min(stream.began_s, now)
+                if now < stream.began_s + sender.starts_s:
+                    sender.received_pace = 0.0
         self._relay.on_passed(chunks)
         state.streamed_bytes += length_bytes
         if not state.origin:
@@ -313,7 +318,8 @@ class Parents:
         is_left_out = state.hop.known and all(s.former for s in self._streams.values())
         for stream in self._streams.values():
             wanted = stream.chunks & missing & ~stream.wrong
-            is_due = wanted and (wanted & elsewhere or stream.is_stalled or is_left_out)
+            above = stream.parent.have.bits if stream.parent and stream.parent.is_far else 0
+            is_due = wanted and (wanted & (elsewhere | above) or stream.is_stalled or is_left_out)
             if state.origin and wanted & arriving:  # a request to a slow source would only queue
                 others = [n for n in state.neighbours.values() if n is not stream.parent]
                 is_due = any(n.have.bits & wanted for n in others)
@@ -349,7 +355,8 @@ class Parents:
         if stream.parent is None and (stream.version or self._state.origin):
             return ORPHANED_S + 2 * hop.seconds
         is_untimed = arriving and not hop.known
-        return max(UNTIMED_S if is_untimed else SILENT_S, hop.silence_s)
+        starts_s = stream.parent.starts_s if stream.parent is not None else 0.0
+        return max(UNTIMED_S if is_untimed else SILENT_S, hop.silence_s) + starts_s
 
 
 def _next_of(chunks: int, cursor: int, count: int) -> int:

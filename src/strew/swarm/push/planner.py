@@ -10,13 +10,14 @@ from collections import deque
 from collections.abc import Iterable
 
 from strew.limits.bounded import BoundedMap
-from strew.protocol.messages import Passed, PeerId, PlanMember
+from strew.protocol.messages import MembersNamed, Passed, PeerId, PlanMember
 from strew.protocol.streams import MEMBERS_MAX, TREES, Finding, Report, Route
+from strew.protocol.zones import network_of, parent_of
 from strew.swarm.push.children import Children
 from strew.swarm.push.members import PlanMembers
 from strew.swarm.push.probe import UplinkProbe
 from strew.swarm.push.relay import CHEAP_BYTES, Relay
-from strew.swarm.push.trees import BLOCKS_MIN, DEEP, Trees, deal, slice_bytes_for
+from strew.swarm.push.trees import BLOCKS_MIN, Trees, deal, is_deep, slice_bytes_for
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import UNTIMED_S
@@ -43,7 +44,7 @@ UNREACHED_MAX = 3
 
 
 class Planner:
-    """Makes the plan of one site."""
+    """Makes the plan of all sites that keep up, or at a gateway that of its own."""
 
     def __init__(self, state: SwarmState, relay: Relay, children: Children) -> None:
         self._state = state
@@ -73,8 +74,9 @@ class Planner:
         """By machine: the sender that was blamed for a slow edge to it."""
         self._near: BoundedMap[str, None] = BoundedMap(MEMBERS_MAX)
         """Machines that are known to be in this site. Others were only named."""
-        self._far_zones: set[str] = set()
-        """Zones with machines in other sites."""
+        self._far_networks: set[str] = set()
+        self._apart: set[str] = set()
+        """The sites that take no streams from this one."""
 
     @property
     def is_due(self) -> bool:
@@ -85,57 +87,108 @@ class Planner:
     def _is_over(self) -> bool:
         return bool(self._chunks_of) and self._children.are_complete
 
+    @property
+    def _feeds_other_sites(self) -> bool:
+        """Whether far machines may still have places, so that the plan must be kept up to date."""
+        members, far = self._members, self._state.far.values()
+        return any(members.changed or (n.id in members and not n.have.complete) for n in far)
+
     # --- who takes part --------------------------------------------------------------------------
 
+    def on_named(self, event: MembersNamed) -> None:
+        """A source of peers names machines."""
+        self._members.set_far(event.far_zones)
+        self.add_members(event.members, seen=False)
+
     def add_members(self, members: Iterable[tuple[PlanMember, str]], *, seen: bool) -> None:
-        """Add machines with their zones. `seen`: they have shown themselves in this site; else a
-        source of peers names them."""
+        """Add machines with their zones. `seen`: they have shown themselves; else they were only
+        named."""
         for member, zone in members:
             neighbour = self._state.find(PeerId(member.id))
-            if neighbour is not None and (neighbour.have.complete or not neighbour.takes_streams):
+            if neighbour is not None and not self._wants_place(neighbour):
                 continue
-            if seen:
+            if seen and not (neighbour is not None and neighbour.is_far):
                 self._near[member.id] = None
-            elif zone in self._far_zones:
+            elif self._is_apart(member, zone):
                 continue
             if member.id not in self._members:
                 self._end_if_over()
                 self._members.add(member, zone, seen=seen)
 
+    def _wants_place(self, neighbour: Neighbour) -> bool:
+        is_mine = not (neighbour.is_far and self._state.is_gateway)
+        return is_mine and neighbour.takes_streams and not neighbour.have.complete
+
+    def has_place_for(self, peer: PeerId) -> bool:
+        """Whether a machine is in the plan, or will be in the next version."""
+        return peer in self._members and (self.is_due or bool(self._chunks_of))
+
     def _end_if_over(self) -> None:
         """Forget a plan whose first machines are complete. Later ones need a plan of their own."""
-        if self._is_over:
+        if self._is_over and not self._feeds_other_sites:
             self._chunks_of = []
             self._spared.clear()
             for peer in list(self._members):
                 self._members.remove(peer)
 
     def on_joined(self, neighbour: Neighbour) -> None:
-        """A neighbour of this site came."""
-        if neighbour.takes_streams and neighbour.port and not neighbour.have.complete:
-            self.add_members([(neighbour.member, neighbour.zone)], seen=True)
+        """A neighbour came, or more is known of its site."""
+        zone = neighbour.zone
+        if neighbour.is_far and neighbour.fit and not neighbour.have.complete:
+            zone = zone or self._move_to_network(neighbour)
+            self._members.set_far((zone,))
+            if neighbour.is_apart:
+                self._set_apart(zone)
+        if neighbour.port and self._wants_place(neighbour):
+            self.add_members([(neighbour.member, zone)], seen=True)
         else:
             self.remove(neighbour.id)
+
+    def _move_to_network(self, far: Neighbour) -> str:
+        """Give the machines without a zone in the network of a far one a zone of their own, so that
+        each stream reaches them once. Returns that zone, or none if the network has near machines:
+        a link that was made behind payload only seems far."""
+        members, network = self._members, network_of(far.host)
+        if any(network_of(near.host) == network for near in self._state.neighbours.values()):
+            return ""
+        peers = [far.id] if network in self._far_networks else list(members)
+        self._far_networks.add(network)
+        for peer in peers:
+            if peer in members and not members.zone_of(peer) and peer not in self._near:
+                member = members[peer]
+                if peer == far.id or network_of(member.host) == network:
+                    members.remove(peer)
+                    members.add(member, network, seen=True)
+        return network
 
     def remove(self, peer: str) -> None:
         """Take a machine out of the plan, because it is gone or takes no part."""
         self._end_if_over()
         self._members.remove(peer)
 
-    def on_far(self, peer: PeerId, zone: str | None) -> None:
-        """A machine is in another site. Others of its `zone` get a place only if they enrol."""
-        members = self._members
-        self.remove(peer)
-        if zone is not None and zone not in self._far_zones:
-            self._far_zones.add(zone)
-            for other in [p for p in members if members.zone_of(p) == zone and p not in self._near]:
-                members.remove(other)
+    def _set_apart(self, zone: str) -> None:
+        """Take the site of a zone out of the plan. Its machines get a place only if they show
+        themselves in this site."""
+        members, site = self._members, self._site_of(zone)
+        if site not in self._apart and zone not in ("", self._state.zone):
+            self._apart.add(site)
+            for peer in [peer for peer in members if peer not in self._near]:
+                if self._is_apart(members[peer], members.zone_of(peer)):
+                    members.remove(peer)
+
+    def _is_apart(self, member: PlanMember, zone: str) -> bool:
+        return bool(self._apart) and self._site_of(zone or network_of(member.host)) in self._apart
+
+    def _site_of(self, zone: str) -> str:
+        parent = parent_of(zone)
+        is_own = (self._state.zone + "/").startswith(parent + "/")
+        return zone if is_own or not parent else parent
 
     def invite_again(self) -> None:
         """Give the machines that declined a place again, because the notice has changed."""
         self._end_if_over()
         self._members.restore_all()
-        for neighbour in (*self._state.neighbours.values(), *self._state.far.values()):
+        for neighbour in self._state.of_all_sites():
             if not neighbour.takes_streams:
                 self._members.remove(neighbour.id)
 
@@ -150,6 +203,9 @@ class Planner:
                 self._doubts.get(reporter, set()).discard(peer)  # it could be reached after all
         if reporter != self._state.me and reporter not in members:
             return
+        if report.finding == Finding.APART and reporter in members:
+            self._set_apart(members.zone_of(reporter))
+            members.remove(reporter)
         peers = [
             peer
             for peer in report.peers
@@ -253,12 +309,13 @@ class Planner:
         not wait for these."""
         state, members = self._state, self._members
         is_known = len(members) > 1 or state.is_brief
-        return not self._chunks_of and is_known and all(p in state.neighbours for p in members)
+        return not self._chunks_of and is_known and all(state.find(PeerId(p)) for p in members)
 
     def _is_worth_a_plan(self) -> bool:
         """Whether a machine is ready, and most lack the file. Otherwise they find enough senders
         near them, and the origin need not send another copy."""
-        fit = [n for n in self._state.neighbours.values() if n.fit and not n.origin]
+        fit = [n for n in self._state.of_all_sites() if n.takes_streams and not n.origin]
+        fit = [n for n in fit if not (n.is_far and self._state.is_gateway)]
         complete = [n.id for n in fit if n.have.complete]
         for peer in complete:
             self._members.remove(peer)
@@ -284,7 +341,7 @@ class Planner:
             members.close_batches()
         self._former.append(self._trees)
         while members.changed:
-            self._trees = members.wire(state.neighbours.__contains__)
+            self._trees = members.wire(lambda peer: state.find(PeerId(peer)) is not None)
             for peer in list(filter(self._trees.children_of, self._spared)):
                 if peer in self._spared:  # an earlier one may have acquitted it
                     del self._spared[peer]
@@ -303,7 +360,7 @@ class Planner:
             route = Route(
                 *(state.key, tree, self._plan, self.version, state.me, state.is_gateway),
                 chunks=self._chunks_of[tree],
-                slice_bytes=slice_bytes_for(self._size_bytes, depth),
+                slice_bytes=slice_bytes_for(self._size_bytes, depth, len(members)),
                 below=[members[machine] for machine in machines],
                 sizes=sizes,
             )
@@ -316,12 +373,12 @@ class Planner:
         so that an update uses both trees evenly too."""
         state = self._state
         self._plan = state.rng.getrandbits(63)
-        held = [n.have.bits for n in state.neighbours.values() if n.id in self._members]
+        held = [n.have.bits for n in state.of_all_sites() if n.id in self._members]
         held.sort(key=int.bit_count)
         self._size_bytes = state.average_bytes * (len(state.lengths) - held[0].bit_count())
-        slice_bytes = slice_bytes_for(self._size_bytes, depth)
+        slice_bytes = slice_bytes_for(self._size_bytes, depth, len(self._members))
         block_bytes = max(slice_bytes, min(CHEAP_BYTES, int(self._size_bytes / BLOCKS_MIN)))
-        if depth >= DEEP:  # a rest would be a run of its own
+        if is_deep(depth, len(self._members)):  # a rest would be a run of its own
             block_bytes -= block_bytes % slice_bytes
         first = deal(state.lengths, held[-1], block_bytes)
         first |= deal(state.lengths, state.all ^ held[-1], block_bytes)

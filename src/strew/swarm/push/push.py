@@ -1,4 +1,4 @@
-"""This node's part in the plan of its site: which plan it follows, and the way of reports."""
+"""This node's part in a plan: which plan it follows, and the way of reports."""
 
 from __future__ import annotations
 
@@ -42,18 +42,18 @@ class Push:
         is_due = self.planner is not None and self.planner.is_due
         return is_due or bool(self.relay.subscribers or self.children.awaited)
 
-    def leave_plan(self, now: float) -> None:
+    def leave_plan(self, now: float, finding: int = Finding.GONE) -> None:
         """End all streams of the present plan. An origin begins a new one."""
         state = self._state
         if self.origin:
-            self.report(Finding.GONE, (state.me,), now)
+            self.report(finding, (state.me,), now)
             self._left[self.children.plan] = None
         self.parents.leave_plan(self.children.plan)
         self.children.dismiss_all()
         self.origin, state.withheld, self.planner = PeerId(""), 0, None
         if state.origin and not state.is_leaving:
             self.planner = Planner(state, self.relay, self.children)
-            for neighbour in state.neighbours.values():
+            for neighbour in state.of_all_sites():
                 self.planner.on_joined(neighbour)
 
     def on_route(self, sender: Neighbour, route: Route, now: float) -> None:
@@ -62,8 +62,7 @@ class Push:
         chunks = state.from_wire(route.chunks)
         is_left = route.plan in self._left and self.parents.is_fed
         if state.origin or state.is_leaving or is_left or branches(route, state.me) is None:
-            own = (state.me,)
-            state.send(sender, Report(state.key, route.tree, route.plan, own[0], Finding.GONE, own))
+            self.refuse(sender, route, Finding.GONE)
             return
         if route.plan != self.children.plan or not self.origin:
             self.leave_plan(now)
@@ -71,6 +70,13 @@ class Push:
         self.origin = PeerId(route.origin)
         if self.parents.on_route(sender, route, chunks, now):
             self.children.follow(route, now)
+
+    def refuse(self, sender: Neighbour, route: Route, finding: int) -> None:
+        """Tell the origin of a route that this node takes no part."""
+        state = self._state
+        state.send(
+            sender, Report(state.key, route.tree, route.plan, state.me, finding, (state.me,))
+        )
 
     def on_subscribe(self, sender: Neighbour, message: Subscribe, now: float) -> None:
         """A neighbour subscribes. Raises ProtocolError if the message is invalid."""
@@ -82,7 +88,7 @@ class Push:
         state = self._state
         if not (state.origin or self.parents.carrying(state.all) or finding == Finding.BACK):
             return  # it has no place
-        is_direct = state.origin or self.origin in state.neighbours
+        is_direct = state.origin or state.find(self.origin) is not None
         for tree in range(1 if is_direct else TREES):
             report = Report(state.key, tree, self.children.plan, state.me, finding, peers)
             self._pass_up(report, now, max(REPEAT_S, state.hop.seconds))
@@ -103,7 +109,7 @@ class Push:
         self._reported_s[report] = now
         if self.planner is not None:
             self.planner.on_report(report, now)
-        elif towards := state.neighbours.get(self.origin) or self.parents.towards(report.tree):
+        elif towards := state.find(self.origin) or self.parents.towards(report.tree):
             state.send(towards, report)
 
     def tick(self, now: float) -> None:

@@ -31,9 +31,9 @@ verification."""
 SLICES_MAX, SHORT_BYTES = 250, 64 << 10
 """However deep the trees are, a file has no more slices than this if they are shorter than this."""
 
-DEEP, DEEP_FACTOR = 6, 1.7
-"""From this depth on, such slices are this many times as long. Most edges then need a handshake,
-behind which the delay of a hop disappears."""
+DEEP, DEEP_MACHINES, DEEP_FACTOR = 6, 32, 1.7
+"""From this depth and this many machines on, such slices are this many times as long. Most edges
+then need a handshake, behind which the delay of a hop disappears."""
 
 
 class Group(NamedTuple):
@@ -102,10 +102,14 @@ class Trees:
         return order[1:], [sizes[machine] for machine in order[1:]]
 
 
-def slice_bytes_for(size_bytes: float, depth: int) -> int:
+def is_deep(depth: int, machines: int) -> bool:
+    return depth >= DEEP and machines >= DEEP_MACHINES
+
+
+def slice_bytes_for(size_bytes: float, depth: int, machines: int = 1) -> int:
     """How much is forwarded at once. Each hop but the first adds the time of two slices."""
     wanted = min(DELAY_RATIO / (TREES * max(1, depth - 1)), 1 / BLOCKS_MIN) * size_bytes
-    factor = DEEP_FACTOR if depth >= DEEP else 1
+    factor = DEEP_FACTOR if is_deep(depth, machines) else 1
     wanted = max(wanted, factor * min(size_bytes / SLICES_MAX, SHORT_BYTES))
     return min(max(int(wanted), SLICE_BYTES_MIN), RUN_BYTES_MAX)
 

@@ -34,7 +34,7 @@ class Bases:
     def __init__(self, state: SwarmState) -> None:
         self._state = state
         self._has_base = False
-        self._is_update = False
+        self._is_update = self._has_seen_base = False
         self._has_company = False
         """Whether this site has other machines, in the swarm or not."""
         self._answers: dict[PeerId, int] = {}
@@ -49,6 +49,7 @@ class Bases:
         """There is news of this node's bases, or of those of a peer."""
         self._has_base = event.has_base
         self._is_update |= event.is_update or event.has_base or event.peer_has_base
+        self._has_seen_base |= event.peer_has_base
         self._has_company |= not event.is_far
         self._answers.pop(event.peer, None)
         self._preparing.discard(event.peer)
@@ -69,6 +70,13 @@ class Bases:
         ready = [n for n in self._state.far.values() if self._answers.get(n.id) == Patching.READY]
         is_whole = any((n.publishes or n.have.complete) and n.stalls < STALLS_MAX for n in ready)
         return ready if is_whole else []
+
+    def would_lose_patches(self, parent: Neighbour) -> bool:
+        """Whether the stream of a far neighbour may bring whole chunks, where a gateway could fetch
+        patches."""
+        if self._has_base:
+            return self._answers.get(parent.id) == Patching.NO_BASE
+        return self._has_seen_base and self._has_company
 
     @property
     def prospect(self) -> int:

@@ -1,13 +1,15 @@
 """The neighbours in other sites, and the messages that are exchanged with them.
 
-The rest of the swarm does not see them: they are in no plan, and what they have counts for nothing
-in this site until the gateway has fetched it (`election`, `importing`). Any machine serves their
-requests (`exporting`). So no distance and no slow link elsewhere can delay this site.
+They can be parents and children in the origin's plan, but pull does not see them: what they have
+counts for nothing in this site until a stream or the gateway has brought it (`election`,
+`importing`). Any machine serves their requests (`exporting`).
 """
 
 from __future__ import annotations
 
-from strew.content.bitfield import bits_of
+import math
+
+from strew.content.bitfield import bits_of, lowest_index
 from strew.protocol.gateways import Feeders, Fetching, Gateway
 from strew.protocol.messages import (
     Ban,
@@ -30,6 +32,9 @@ from strew.swarm.sites.plan_role import Planning
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
+DRAINING_S, DRAINING_BYTES = 1.0, 1 << 20
+"""Streams from another site may bring this much in this time after they were ended."""
+
 
 class Border:
     """Handles the far neighbours of one swarm. It does nothing while there are none."""
@@ -39,7 +44,7 @@ class Border:
         self._planning = planning
         self.bases = planning.election.bases
         self.importing = Importing(state, self.bases, stall_s)
-        self.exporting = Exporting(state, haves)
+        self.exporting = Exporting(state, haves, planning.has_place_for)
         self._feeders = Feeders(state.key, [])
         """The feeders, as last sent to all far neighbours."""
         self._fetches = False
@@ -70,9 +75,9 @@ class Border:
     def add(self, neighbour: Neighbour, now: float) -> None:
         """Add a far neighbour."""
         self._state.far[neighbour.id] = neighbour
-        self._planning.election.on_joined(neighbour, now)
+        self._planning.on_joined(neighbour, now)
         self.importing.on_changed()
-        self.exporting.offer(neighbour)
+        self.exporting.on_joined(neighbour)
         if self._feeders.nodes:
             self._state.send(neighbour, self._feeders)
 
@@ -84,7 +89,7 @@ class Border:
         self.importing.on_left(neighbour)
 
     def on_message(self, neighbour: Neighbour, message: Wire, now: float) -> None:
-        """Handle a message of a far neighbour. Those about plans are ignored."""
+        """Handle a message of a far neighbour."""
         state = self._state
         match message:
             case Have():
@@ -109,6 +114,9 @@ class Border:
             case Gateway():
                 neighbour.gateway = message
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
+                if not (message.is_origin or neighbour.is_apart):
+                    neighbour.is_apart = True
+                    self._planning.review(neighbour)
                 self.importing.on_changed()
 
     def on_bases(self, event: BasesKnown, now: float) -> None:
@@ -134,11 +142,20 @@ class Border:
         if fetches:
             if not self._fetches:
                 self.importing.on_changed()
+            first = first or self._after_streams(now)
             self.importing.request(now, first=first, only_named=only_named)
         elif self._fetches:
             for source in list(state.imports.senders()):
                 self.importing.cancel_all(source)
         self._fetches = fetches
+
+    def _after_streams(self, now: float) -> int:
+        """The chunk at which a gateway begins whose site has just left the origin's plan. Those
+        before it may still be on their way."""
+        state = self._state
+        if now > self._planning.left_s + DRAINING_S:
+            return 0
+        return lowest_index(state.missing) + math.ceil(DRAINING_BYTES / state.average_bytes)
 
     def tick(self, now: float, *, is_fit: bool) -> None:
         """Look at what is late, and at whether this site needs a gateway."""
@@ -165,4 +182,5 @@ class Border:
         is_needed = bool(lacked & self.held)
         if lacked and not (is_needed or knows_origin or planning.election.gateway.node):
             is_needed = any(neighbour.is_with_origin for neighbour in state.far.values())
+        is_needed = is_needed and not planning.awaits_origin(now)
         planning.election.step(now, is_needed=is_needed, knows_origin=knows_origin)

@@ -1,7 +1,7 @@
 """Elects the *gateway* of a site: the one machine that requests chunks from other sites.
 
 The gateway then acts as the origin of its site, so a site receives one copy however it came to need
-the artifact. In the origin's own site the origin has that part.
+the artifact. The origin has that part in its own site, and in those that its plan has reached.
 
 A machine that sees chunks in other sites which its own lacks, and knows no gateway, claims the part
 after a short random wait. Claims are flooded through the site, and the one with the highest term
@@ -22,6 +22,7 @@ from msgspec import structs
 
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import PeerId, PlanMember
+from strew.protocol.zones import network_of
 from strew.swarm.sites.bases import Bases
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
@@ -100,8 +101,8 @@ class Election:
     @property
     def towards(self) -> Neighbour | None:
         """The gateway if it is a neighbour, else the neighbour on the way to it."""
-        neighbours, gateway = self._state.neighbours, PeerId(self.gateway.node)
-        return neighbours.get(gateway) or neighbours.get(self._towards) if gateway else None
+        state, gateway = self._state, PeerId(self.gateway.node)
+        return state.find(gateway) or state.find(self._towards) if gateway else None
 
     def has_lost(self, gateway: PeerId) -> bool:
         """Whether this machine is the last gateway that is known to be gone."""
@@ -132,6 +133,22 @@ class Election:
             return
         self._towards = sender.id
         self._adopt(claim, now)
+
+    @property
+    def has_own(self) -> bool:
+        """Whether this site has a gateway that is not the origin."""
+        return bool(self.gateway.node) and not self.gateway.is_origin
+
+    def follow_origin(self, sender: Neighbour, origin: str, now: float) -> None:
+        """Tell this site that it needs no gateway, as a far neighbour brings the origin's plan."""
+        if not self.gateway.node:
+            self._towards = sender.id
+            self._adopt(Gateway(self._state.key, self._lost.term + 1, True, origin), now)
+
+    def leave_origin(self, now: float) -> None:
+        """Take this site out of the origin's plan, and become its gateway."""
+        if not self.has_own:
+            self._claim(now)
 
     def replace_slow(self, now: float) -> None:
         """Claim the part of a gateway that sends too slowly. This node tries that once."""
@@ -237,7 +254,11 @@ class Election:
             (sender.member if member.id == sender.id else member, zone)
             for member, zone in message.members[:ENROL_MAX]
         ]
-        members = [(member, zone) for member, zone in members if member.port]
+        members = [
+            (member, zone or (network_of(member.host) if sender.is_far else ""))
+            for member, zone in members
+            if member.port
+        ]
         if self._state.origin:
             self._on_enrolled(members, now)
         else:
@@ -246,7 +267,7 @@ class Election:
     def enrol(self, now: float, *, wants_place: bool) -> None:
         """Pass enrolments on. The gateway gives its own neighbours a place without one."""
         state = self._state
-        is_direct = self.gateway.node in state.neighbours
+        is_direct = state.find(PeerId(self.gateway.node)) is not None
         if wants_place and not is_direct and self._enrol_tries and now >= self._enrol_s:
             self._enrol_s, self._enrol_tries = now + ENROL_EVERY_S, self._enrol_tries - 1
             self._enrolling.append((PlanMember(state.me, "", 0), state.zone))

@@ -10,6 +10,8 @@ uplink has room, because its own site waits for each chunk that it sends.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from strew.protocol.messages import Close, Nack, Offer, Role, SendChunk
 from strew.swarm.haves import Haves
 from strew.swarm.state.neighbour import Neighbour
@@ -24,11 +26,24 @@ IDLE_RATIO = 0.5
 class Exporting:
     """Sends chunks to far neighbours."""
 
-    def __init__(self, state: SwarmState, haves: Haves) -> None:
+    def __init__(
+        self, state: SwarmState, haves: Haves, is_planned: Callable[[Neighbour], bool]
+    ) -> None:
         self._state = state
         self._haves = haves
+        self._is_planned = is_planned
+        self._new: list[Neighbour] = []
         self._idle = 0.0
         """The share of the last ticks at which nothing was pushed."""
+
+    def on_joined(self, neighbour: Neighbour) -> None:
+        self._new.append(neighbour)
+
+    def greet(self) -> None:
+        """Make offers to new neighbours, once it is known whether the plan has a place for them."""
+        while self._new:
+            if (neighbour := self._new.pop()) is self._state.far.get(neighbour.id):
+                self.offer(neighbour)
 
     def tick(self) -> None:
         """Make or withdraw the offers of an origin."""
@@ -40,6 +55,7 @@ class Exporting:
         """Tell a far neighbour if this node has begun or ceased to have room."""
         state = self._state
         has_room = state.origin and (state.withheld != state.all or self._idle > IDLE_RATIO)
+        has_room = has_room and not self._is_planned(neighbour)
         if neighbour.offered != has_room and not neighbour.have.complete:
             neighbour.offered = has_room
             state.send(neighbour, Offer(state.key) if has_room else Close(state.key))

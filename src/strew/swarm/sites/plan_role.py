@@ -1,17 +1,20 @@
 """Whether this node makes the plan of its site, or follows it.
 
-The origin makes it, and in every other site the gateway (`election`). Within its site a gateway
+The origin makes it, and in a site that is apart the gateway (`election`). Within its site a gateway
 *is* a filling origin, so the rest of the swarm knows no difference. A node can become either, and a
 gateway can lose its part again.
 """
 
 from __future__ import annotations
 
-from strew.protocol.gateways import MemberIsFar
+import math
+
 from strew.protocol.messages import MembersNamed, PeerId
-from strew.protocol.streams import Route
+from strew.protocol.streams import Finding, Route
+from strew.swarm.push.parents import BEGINS_RATIO, BEGINS_S
 from strew.swarm.push.push import Push
 from strew.swarm.sites.election import Election, Members
+from strew.swarm.sites.inlet import is_gateway_better
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
@@ -23,6 +26,9 @@ class Planning:
         self._state = state
         self._push = push
         self.election = Election(state, self._on_elected, self._on_enrolled)
+        self._awaits_until_s = math.inf
+        self.left_s = -math.inf
+        """When this node has last ended a stream from another site, to become the gateway."""
 
     @property
     def has_plan(self) -> bool:
@@ -42,19 +48,28 @@ class Planning:
         self.election.enrol(now, wants_place=wants_place)
 
     def on_joined(self, neighbour: Neighbour, now: float) -> None:
-        """A neighbour of this site came."""
-        if neighbour.id == self.election.gateway.node:
+        """A neighbour came."""
+        if neighbour.id == self.election.gateway.node and not neighbour.is_far:
             self._state.set_origin(neighbour, True)
         self.election.on_joined(neighbour, now)
+        self.review(neighbour)
+
+    def has_place_for(self, neighbour: Neighbour) -> bool:
+        """Whether this node's own plan covers a neighbour."""
+        return self._push.planner is not None and self._push.planner.has_place_for(neighbour.id)
+
+    def review(self, neighbour: Neighbour) -> None:
+        """Give a neighbour a place in this node's plan, or take it out."""
         if self._push.planner is not None:
             self._push.planner.on_joined(neighbour)
 
     def on_left(self, neighbour: Neighbour, now: float) -> None:
-        """A neighbour is no longer in this site's swarm."""
+        """A neighbour is gone."""
         self._push.children.on_left(neighbour, now)
         if not neighbour.have.complete:  # or its link was only idle
             self.remove(neighbour.id)
-        self.election.on_left(neighbour, now)
+        if not neighbour.is_far:
+            self.election.on_left(neighbour, now)
 
     def remove(self, peer: PeerId) -> None:
         """Take a machine out of this node's plan, if it makes one."""
@@ -78,9 +93,11 @@ class Planning:
         if state.publishes:
             return
         is_replaced = gateway not in ("", self._push.origin) and self.has_plan
+        if any(parent.is_far for parent in self._push.parents.carrying(state.all)):
+            self.left_s = now if gateway == state.me else self.left_s
         was_gateway, state.origin = state.origin, gateway == state.me
         if was_gateway or state.origin or is_replaced:
-            self._push.leave_plan(now)
+            self._push.leave_plan(now, Finding.APART)
 
     def _on_enrolled(self, members: Members, now: float) -> None:
         if self._push.planner is not None:
@@ -89,14 +106,38 @@ class Planning:
     def on_members(self, event: MembersNamed, now: float) -> None:
         """Machines take part, according to a source of peers."""
         if self._push.planner is not None:
-            self._push.planner.add_members(event.members, seen=False)
-
-    def on_far(self, event: MemberIsFar, now: float) -> None:
-        """A machine that may have a place is in another site."""
-        if self._push.planner is not None:
-            self._push.planner.on_far(event.peer, event.zone)
+            self._push.planner.on_named(event)
 
     def on_route(self, sender: Neighbour, route: Route, now: float) -> None:
-        """A neighbour sends a route. That of a gateway holds only while it is the gateway."""
-        if not route.is_gateway or route.origin == self.election.gateway.node:
+        """A neighbour sends a route. That of a gateway holds only while it is the gateway, and that
+        of the origin only while this site has no gateway."""
+        election = self.election
+        is_offered = sender.is_far and not (route.is_gateway or self._state.origin)
+        if is_offered and (
+            election.bases.would_lose_patches(sender)
+            or (not self.has_plan and is_gateway_better(self._state, sender))
+        ):
+            election.leave_origin(now)
+        if route.is_gateway:
+            if route.origin == election.gateway.node and not sender.is_far:
+                self._push.on_route(sender, route, now)
+        elif sender.is_apart or (election.has_own and (sender.is_far or not sender.publishes)):
+            self._push.refuse(sender, route, Finding.APART)
+        else:
+            if is_offered:
+                election.follow_origin(sender, route.origin, now)
             self._push.on_route(sender, route, now)
+
+    def awaits_origin(self, now: float) -> bool:
+        """Whether the origin's plan may be about to reach this site."""
+        state = self._state
+        self._awaits_until_s = min(self._awaits_until_s, now + BEGINS_S)
+        if now > self._awaits_until_s or self.election.gateway.node:
+            return False
+        ahead = state.have.count + BEGINS_RATIO * (len(state.lengths) - state.have.count)
+        for far in state.far.values():
+            if far.offers if far.publishes else far.fit and far.have.count > ahead:
+                self._awaits_until_s = -math.inf
+            if far.is_apart and (far.is_with_origin or all(n.is_apart for n in state.far.values())):
+                self._awaits_until_s = -math.inf
+        return now <= self._awaits_until_s

@@ -10,7 +10,7 @@ from strew.content.bitfield import Bitfield
 from strew.protocol.gateways import Gateway
 from strew.protocol.messages import PeerId, PlanMember
 from strew.swarm.state.slots import Slot
-from strew.swarm.state.timing import MEMORY, blend
+from strew.swarm.state.timing import MEMORY, STARTS_ROUND_TRIPS, blend
 
 
 @dataclass(slots=True, eq=False)
@@ -42,6 +42,8 @@ class Neighbour:
 
     # if it is in another site
     is_far: bool = False
+    is_apart: bool = False
+    """No stream may pass between its site and this one."""
     rtt_s: float = 0.0
     gateway: Gateway | None = None
     """The gateway that the neighbour names for its site."""
@@ -108,8 +110,13 @@ class Neighbour:
 
     @property
     def takes_streams(self) -> bool:
-        """Whether this neighbour can have a place in a plan of this site."""
-        return self.fit and not (self.is_far or self.publishes)
+        """Whether this neighbour can have a place in a plan."""
+        return self.fit and not (self.is_apart or self.publishes)
+
+    @property
+    def starts_s(self) -> float:
+        """The time in which a stream on this neighbour's link reaches its rate."""
+        return STARTS_ROUND_TRIPS * self.rtt_s if self.is_far else 0.0
 
     @property
     def makes_plans(self) -> bool:
@@ -118,7 +125,7 @@ class Neighbour:
 
     @property
     def is_with_origin(self) -> bool:
-        """Whether this far neighbour is in the origin's site."""
+        """Whether this far neighbour is in the origin's site, or in its plan."""
         return self.publishes or (self.gateway is not None and self.gateway.is_origin)
 
     @property
@@ -130,6 +137,12 @@ class Neighbour:
     def received_rate(self) -> float:
         """Bytes/s at which the neighbour's last chunks came; 0 before the first."""
         return 1.0 / self.received_pace if self.received_pace > 0.0 else 0.0
+
+    def move_near(self, own_zone: str) -> None:
+        """Forget what held only while the neighbour seemed far."""
+        self.is_far = self.is_apart = self.imports = self.offers = self.offered = False
+        self.near = self.zone == own_zone
+        self.sending.clear()
 
     def snapshot(self, requested: int, arriving: int) -> dict[str, Any]:
         """Plain data for status, dashboard and checkers, with the numbers of its deliveries."""

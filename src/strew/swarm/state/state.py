@@ -187,6 +187,10 @@ class SwarmState:
         """The neighbour with this id, in any site."""
         return self.neighbours.get(peer) or self.far.get(peer)
 
+    def of_all_sites(self) -> list[Neighbour]:
+        """The neighbours of this site, and then the far ones."""
+        return [*self.neighbours.values(), *self.far.values()]
+
     def add_neighbour(self, neighbour: Neighbour) -> None:
         self.neighbours[neighbour.id] = neighbour
         self._joins += 1

@@ -55,6 +55,9 @@ PATIENCE = Timeout(4.0, 0.5)
 """Another machine has this long to fetch a chunk of its share for its zone or site, and to announce
 it. Lower: chunks cross the boundary twice. Higher: a slow machine delays the others."""
 
+STARTS_ROUND_TRIPS = 8
+"""A far link needs this many round trips for its handshakes, and as many to reach its rate."""
+
 TICK_S, TICK_MAX_S, TICK_RATIO = 0.05, 0.5, 0.2
 """An active swarm looks for what is late after this share of its shortest timeout, within these
 bounds. Lower: on a slow link the looks cost more than the chunks."""
