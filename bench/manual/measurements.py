@@ -67,6 +67,17 @@ def _simulation(flags: str) -> Measurement:
 GROWTH = {f"growth-{nodes}": _fleet(nodes, "12M", "1Mbit", rounds=1) for nodes in (8, 56, 112, 200)}
 """The fleets of the plot. Their links are slow, so that two cores can run 200 machines."""
 
+ZONES = {
+    f"zones-{rtt}": _lab(
+        f"--rate 20Mbit --sites 3 --site-rate 200Mbit --site-rtt {rtt}",
+        nodes=9,
+        size="32M",
+        trial_nodes=3,
+    )
+    for rtt in ("1ms", "30ms")
+}
+"""Three zones whose links are faster than their machines, by the round trip between them."""
+
 MEASUREMENTS = {
     # a round of this case has three samples
     "startup": Measurement("bench startup --rounds 1", ""),
@@ -78,6 +89,7 @@ MEASUREMENTS = {
     ),
     "small-copy": _lab("--unshaped --contender cp,rsync", size="8M"),
     "copy": _lab("--rate 50Mbit --contender cp,rsync", size="32M"),
+    "large-copy": _lab("--rate 20Mbit --contender cp", nodes=16, size="96M"),
     "updating": Measurement(
         "bench.networks.updating --files 50000 --rounds 9", "--files 200 --rounds 1"
     ),
@@ -95,6 +107,7 @@ MEASUREMENTS = {
         size="48M",
         trial_nodes=3,
     ),
+    **ZONES,
     "fleet-8": _fleet(8, "64M", "134Mbit"),
     "fleet-2": _fleet(2, "100M", "1Gbit"),
     "fleet-20": _fleet(20, "7M", "1.5Mbit"),

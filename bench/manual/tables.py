@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from bench.cases import in_fleet
 from bench.harness.figures import MIB, number
-from bench.manual.measurements import CONTENDERS, GROWTH, MEASUREMENTS, Results
+from bench.manual.measurements import CONTENDERS, GROWTH, MEASUREMENTS, ZONES, Results
 from bench.manual.plot import growth_svg
 from bench.manual.record import Conditions
 from bench.manual.running import FiguresError, Samples
@@ -149,6 +149,30 @@ def _sites(samples: Samples) -> str:
     )
 
 
+def _zones(*measured: Samples) -> str:
+    rows = [
+        (
+            run.case,
+            name.removeprefix("zones-").replace("ms", " ms"),
+            run.time,
+            f"**{run.median('ratio_to_line'):.2f}**",
+            f"{run.median('entered_ratio'):.2f}",
+        )
+        for name, run in zip(ZONES, map(_Transfer, measured), strict=True)
+    ]
+    times = ("last machine (range)", "over one download")
+    return _table(("case", "round trip", *times, "copies into a zone"), rows)
+
+
+def _large_copy(samples: Samples) -> str:
+    run = _Transfer(samples, "cp")
+    return _paragraph(
+        f"`strew cp` of {run.case} takes {run.time}, which is "
+        f"**{run.median('ratio_to_line'):.2f}** times one download. The sender's link carries "
+        f"{run.median('origin_link_ratio'):.2f} F."
+    )
+
+
 def _packing(samples: Samples) -> str:
     rows = []
     for version, what in enumerate(("first version", "1 MB changed"), 1):
@@ -203,6 +227,8 @@ SECTIONS = {
     "updating": Section(_updating, ("updating",)),
     "large-push": Section(_large_push, ("large-push",)),
     "sites": Section(_sites, ("sites",)),
+    "zones": Section(_zones, tuple(ZONES)),
+    "large-copy": Section(_large_copy, ("large-copy",)),
     "packing": Section(_packing, ("packing",)),
     "startup": Section(_medians, ("startup",)),
     "in-fleet": Section(_in_fleet, ("in-fleet",)),
