@@ -23,7 +23,7 @@ def network_of(host: str) -> str:
     """What stands for the zone of a far machine that has none: the first 24 bits of its address, or
     the first 64 with IPv6."""
     try:
-        packed = ipaddress.ip_address(host).packed
+        packed = ipaddress.ip_address(host.removeprefix("::ffff:")).packed
     except ValueError:
         return host
     return packed[: 3 if len(packed) == 4 else 8].hex(".")

@@ -56,6 +56,15 @@ def test_a_long_first_run_does_not_wait_behind_the_smallest_window() -> None:
     assert stream.look(0.0, 0.002, SLACK_S, MINIMUM, 4_000_000, 8.0) == SHARE_BYTES
 
 
+@pytest.mark.parametrize("rtt_s", [0.001, 0.005, 0.012])
+def test_a_link_that_was_made_behind_payload_gets_the_window_of_its_neighbours(rtt_s) -> None:
+    stream, half = StreamWindow(), 1.25e6
+    stream.is_in_network = True
+    for tenth in range(30):
+        window = stream.look(2 * half, rtt_s, SLACK_S, 17_896, int(half * tenth / 10), tenth / 10)
+    assert 17_896 <= window < 1.1 * 17_896
+
+
 @pytest.mark.parametrize("rtt_s", [0.001, 0.003, 0.03, 0.2])
 def test_a_distant_stream_doubles_at_first_and_then_queues_as_much_as_a_near_one(rtt_s) -> None:
     stream, half = StreamWindow(), 1.25e6

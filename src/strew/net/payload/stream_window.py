@@ -67,6 +67,9 @@ class StreamWindow:
         """The length of the run that begins at this look."""
         self.rtt_max_s = RTT_MAX_S
         """The longest round trip that is believed."""
+        self.is_in_network = False
+        """Whether both ends are in one network. A round trip of milliseconds was then probably
+        measured behind payload, and includes the share of the queues."""
         self._start(0, -math.inf)
 
     def _start(self, arrived_bytes: int, now: float) -> None:
@@ -109,7 +112,10 @@ class StreamWindow:
             self._risen = now, node_bytes_per_s
         if rtt_s > LAN_RTT_S:
             half = node_bytes_per_s / TREES
-            even = max(half * slack_s, SHARE_BYTES) + half * (PATH_RATIO * rtt_s + JITTER_S)
+            path = half * (PATH_RATIO * rtt_s + JITTER_S)
+            even = max(half * slack_s, SHARE_BYTES) + path
+            if self.is_in_network and rtt_s <= RTT_MAX_S:
+                even = max(path, half * slack_s, minimum)
             is_rising = now < self._risen[0] + 2 * (MEASURE_S + rtt_s)
             window = max(window, even) if is_rising else even
         seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]

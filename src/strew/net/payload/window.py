@@ -28,6 +28,7 @@ from typing import Protocol
 from strew.net.payload.stream_window import RTT_MAX_S, StreamWindow
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
 from strew.protocol.streams import TREES
+from strew.protocol.zones import network_of
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -143,6 +144,9 @@ class Window:
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
         self._stream = StreamWindow()
+        with suppress(OSError):  # the connection has just ended
+            own, other = network_of(sock.getsockname()[0]), network_of(sock.getpeername()[0])
+            self._stream.is_in_network = own == other
         self.is_far = False
         """Whether the sender is in another site."""
 
