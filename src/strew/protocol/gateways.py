@@ -22,7 +22,8 @@ class Gateway(Wire, frozen=True, array_like=True, gc=False):
 
     Of two such messages the greater by `term`, `is_origin`, `node` and `beat` holds. A gateway
     raises `beat` while it waits for chunks, to show that it is alive, and when its `Prospect` has
-    changed.
+    changed. With `is_remote` the origin's plan enters by a far link, and the origin's own word is
+    the greater.
     """
 
     term: int
@@ -30,6 +31,7 @@ class Gateway(Wire, frozen=True, array_like=True, gc=False):
     node: str
     beat: int = 0
     prospect: int = Prospect.NO_BASE
+    is_remote: bool = False
 
 
 class Enrol(Wire, frozen=True, array_like=True, gc=False):

@@ -146,6 +146,22 @@ def test_a_machine_that_lags_takes_its_site_out_unless_it_is_slow_itself(far_s, 
     assert board.swarm.makes_plans == leaves
 
 
+def test_a_link_that_only_seems_far_does_not_end_the_plan_of_the_origins_own_site():
+    board, _ = entry()
+    board.receives("q", Gateway(KEY, 1, True, "origin"))
+    stream(board, range(60), 0.1, 0.01)
+    assert InletIsSlow(False) not in board.swarm.handle(Tick(), board.now)
+    board.receives("p", Inlet(KEY, True))
+    assert not board.swarm.makes_plans
+
+
+def test_zones_that_differ_only_by_a_slash_get_places():
+    members = PlanMembers("me", "")
+    for name in ("a", "a/", "/a"):
+        members.add(member(name), name, seen=True)
+    assert len(members.wire(lambda peer: True).below("me", 0)[0]) == 3
+
+
 def test_a_site_takes_no_stream_from_a_machine_that_is_done():
     board, lines = entry(has=ALL)
     assert "p: Report APART m" in lines and not containing(lines, "Subscribe")

@@ -16,7 +16,6 @@ from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PlanMember
 from strew.protocol.streams import MEMBERS_MAX, is_dialable
-from strew.protocol.zones import levels_of
 from strew.swarm.push.trees import Group, Trees, alone
 
 LEFT_OUT = Backoff(15.0, 240.0)
@@ -175,7 +174,7 @@ class PlanMembers:
             return trees.in_series([alone(self._me)] * (zones == [self._zone]) + batches)
         parts: dict[tuple[str, ...], list[str]] = {}
         for zone in zones:
-            parts.setdefault(tuple(levels_of(zone)[level : level + 1]), []).append(zone)
+            parts.setdefault(tuple(zone.split("/")[level : level + 1]), []).append(zone)
         own, near, far = list[Group](), list[Group](), list[Group]()
         for part in parts.values():
             groups = own if part[0] == self._zone else far if self._far_zones >= {*part} else near

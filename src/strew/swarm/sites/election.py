@@ -143,12 +143,17 @@ class Election:
         """Tell this site that it needs no gateway, as a far neighbour brings the origin's plan."""
         if not self.gateway.node:
             self._towards = sender.id
-            self._adopt(Gateway(self._state.key, self._lost.term + 1, True, origin), now)
+            claim = Gateway(self._state.key, self._lost.term + 1, True, origin, is_remote=True)
+            self._adopt(claim, now)
 
-    def leave_origin(self, now: float) -> None:
-        """Take this site out of the origin's plan, and become its gateway."""
-        if not self.has_own:
-            self._claim(now)
+    def leave_origin(self, now: float) -> bool:
+        """Take this site out of the origin's plan, and become its gateway. Returns False if it has
+        one, or if the origin is in this site: the link to a parent then only seems far."""
+        has_origin = any(neighbour.publishes for neighbour in self._state.neighbours.values())
+        if has_origin or (self.gateway.node and not self.gateway.is_remote):
+            return False
+        self._claim(now)
+        return True
 
     def replace_slow(self, now: float) -> None:
         """Claim the part of a gateway that sends too slowly. This node tries that once."""
@@ -276,5 +281,5 @@ class Election:
             state.send(towards, Enrol(state.key, members))
 
 
-def _rank(claim: Gateway) -> tuple[int, bool, str, int]:
-    return claim.term, claim.is_origin, claim.node, claim.beat
+def _rank(claim: Gateway) -> tuple[int, bool, str, int, bool]:
+    return claim.term, claim.is_origin, claim.node, claim.beat, not claim.is_remote

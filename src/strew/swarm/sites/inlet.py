@@ -108,8 +108,8 @@ class InletWatch:
         timed = [parent for parent in far if parent.received_pace > 0.0]
         near = [n for n in state.neighbours.values() if n.received_pace > 0.0]
         if timed and self._are_slow(timed, near):
-            state.actions.append(InletIsSlow(is_of_zone=False))
-            self._election.leave_origin(now)
+            if self._election.leave_origin(now):
+                state.actions.append(InletIsSlow(is_of_zone=False))
         elif is_lagging or any(is_gateway_better(state, parent) for parent in far):
             near_pace = min([n.received_pace for n in near], default=0.0)
             if all(parent.received_pace > LAGGING_RATIO * near_pace for parent in timed):
