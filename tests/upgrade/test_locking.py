@@ -191,6 +191,8 @@ def test_the_first_node_of_a_fleet_without_a_tracker_becomes_its_issuer(keyless:
     fleet.all_know()
     keyless.begin(first, nodes)
     ids = list(map(id_of, nodes))
+    # 0.3.0 exits at a refusal if it has never saved names, which it does only every few seconds
+    until((beside.data / "names.json").exists, "the names to be saved")
 
     upgraded(copied)
     assert saved.running.stop() == 0
