@@ -135,9 +135,10 @@ class Planning:
         if now > self._awaits_until_s or self.election.gateway.node:
             return False
         ahead = state.have.count + BEGINS_RATIO * (len(state.lengths) - state.have.count)
+        are_all_apart = all(far.is_apart for far in state.far.values())
         for far in state.far.values():
             if far.offers if far.publishes else far.fit and far.have.count > ahead:
                 self._awaits_until_s = -math.inf
-            if far.is_apart and (far.is_with_origin or all(n.is_apart for n in state.far.values())):
+            if far.is_apart and (far.is_with_origin or are_all_apart):
                 self._awaits_until_s = -math.inf
         return now <= self._awaits_until_s
