@@ -68,15 +68,13 @@ GROWTH = {f"growth-{nodes}": _fleet(nodes, "12M", "1Mbit", rounds=1) for nodes i
 """The fleets of the plot. Their links are slow, so that two cores can run 200 machines."""
 
 ZONES = {
-    f"zones-{rtt}": _lab(
-        f"--rate 20Mbit --sites 3 --site-rate 200Mbit --site-rtt {rtt}",
-        nodes=9,
-        size="32M",
-        trial_nodes=3,
-    )
+    f"zones-{rtt}": f"--rate 20Mbit --sites 3 --site-rate 200Mbit --site-rtt {rtt}"
     for rtt in ("1ms", "30ms")
 }
-"""Three zones whose links are faster than their machines, by the round trip between them."""
+"""The flags for three zones whose links are faster than their machines, by the round trip between
+them. The laboratory and the simulator get the same flags."""
+
+_LARGE = "--size 5GB --rate 5Gbit COSTS --cpu-cores 4"
 
 MEASUREMENTS = {
     # a round of this case has three samples
@@ -107,7 +105,7 @@ MEASUREMENTS = {
         size="48M",
         trial_nodes=3,
     ),
-    **ZONES,
+    **{name: _lab(flags, nodes=9, size="32M", trial_nodes=3) for name, flags in ZONES.items()},
     "fleet-8": _fleet(8, "64M", "134Mbit"),
     "fleet-2": _fleet(2, "100M", "1Gbit"),
     "fleet-20": _fleet(20, "7M", "1.5Mbit"),
@@ -115,6 +113,13 @@ MEASUREMENTS = {
     **GROWTH,
     # These come last, because their clock is virtual and so other work does not disturb them.
     "simulated-200": _simulation("--nodes 200 --size 12M --rate 1Mbit"),
-    "simulated-1000": _simulation("--nodes 1000 --size 5GB --rate 5Gbit COSTS --cpu-cores 4"),
-    "simulated-10000": _simulation("--nodes 10000 --size 5GB --rate 5Gbit COSTS --cpu-cores 4"),
+    **{
+        f"simulated-{name}": _simulation(f"--nodes 9 --size 32M {flags}")
+        for name, flags in ZONES.items()
+    },
+    "simulated-1000": _simulation(f"--nodes 1000 {_LARGE}"),
+    "simulated-1000-zones": _simulation(
+        f"--nodes 1000 {_LARGE} --sites 3 --site-rate 50Gbit --site-rtt 1ms"
+    ),
+    "simulated-10000": _simulation(f"--nodes 10000 {_LARGE}"),
 }

@@ -72,7 +72,7 @@ def _series_of_run(run: dict[str, Any]) -> Iterator[tuple[str, Series]]:
     contender = run["strategy"]
     if run["verified"] != run["nodes"]:
         raise FiguresError(f"{contender}: {run['verified']} of {run['nodes']} copies are correct")
-    if sites := run.get("sites"):
+    if sites := run.get("zones") or run.get("sites"):  # in the simulator, or the laboratory
         run = run | {"entered_ratio": max(site["entered_ratio"] for site in sites)}
     for field, value in run.items():
         if isinstance(value, int | float):

@@ -150,18 +150,22 @@ def _sites(samples: Samples) -> str:
 
 
 def _zones(*measured: Samples) -> str:
+    """Takes the samples of the laboratory and of the simulator for each of ZONES, in turn."""
     rows = [
         (
             run.case,
             name.removeprefix("zones-").replace("ms", " ms"),
             run.time,
             f"**{run.median('ratio_to_line'):.2f}**",
+            f"{_Transfer(simulated, 'swarm').median('ratio_to_line'):.2f}",
             f"{run.median('entered_ratio'):.2f}",
         )
-        for name, run in zip(ZONES, map(_Transfer, measured), strict=True)
+        for name, run, simulated in zip(
+            ZONES, map(_Transfer, measured[::2]), measured[1::2], strict=True
+        )
     ]
     times = ("last machine (range)", "over one download")
-    return _table(("case", "round trip", *times, "copies into a zone"), rows)
+    return _table(("case", "round trip", *times, "simulated", "copies into a zone"), rows)
 
 
 def _large_copy(samples: Samples) -> str:
@@ -210,6 +214,15 @@ def _simulation(costs: Samples, samples: Samples) -> str:
     )
 
 
+def _zones_simulation(_costs: Samples, samples: Samples) -> str:
+    run = _Transfer(samples, "swarm")
+    return _paragraph(
+        f"With {run.median('nodes'):,.0f} machines in three zones, the simulation takes "
+        f"**{run.median('seconds_last'):.1f} s**, which is {run.median('ratio_to_line'):.2f} times "
+        f"one download. {run.median('entered_ratio'):.2f} copies enter the zone that receives most."
+    )
+
+
 class Section(NamedTuple):
     """A block of the manual that can be measured alone. `text` gets the samples of each of the
     `measurements`."""
@@ -227,12 +240,13 @@ SECTIONS = {
     "updating": Section(_updating, ("updating",)),
     "large-push": Section(_large_push, ("large-push",)),
     "sites": Section(_sites, ("sites",)),
-    "zones": Section(_zones, tuple(ZONES)),
+    "zones": Section(_zones, tuple(each for n in ZONES for each in (n, f"simulated-{n}"))),
     "large-copy": Section(_large_copy, ("large-copy",)),
     "packing": Section(_packing, ("packing",)),
     "startup": Section(_medians, ("startup",)),
     "in-fleet": Section(_in_fleet, ("in-fleet",)),
     "simulation": Section(_simulation, ("in-fleet", "simulated-1000")),
+    "zones-simulation": Section(_zones_simulation, ("in-fleet", "simulated-1000-zones")),
     "large-simulation": Section(_simulation, ("in-fleet", "simulated-10000")),
 }
 """By their names in the markers."""
