@@ -59,6 +59,7 @@ class Membership(NamedTuple):
     is_member: bool = True
     """Whether it takes part in gossip. Otherwise it only asks the hash table."""
     has_dht: bool = True
+    keeps_mesh: bool = True
     limited: bool = True
     """Whether its announces have a rate limit. Those to its own tracker have none."""
 

@@ -77,7 +77,9 @@ RECHECK_S = 1.0
 class Dialler:
     """Chooses the addresses to dial for each swarm, from its `book`."""
 
-    def __init__(self, me: PeerId, neighbours: int) -> None:
+    def __init__(self, me: PeerId, neighbours: int, *, keeps_mesh: bool = True) -> None:
+        self.keeps_mesh = keeps_mesh
+        """Whether links are made for later publications."""
         self.book = PeerBook()
         self.looking: set[int] = set()
         """Swarms that look for peers."""
@@ -186,8 +188,8 @@ class Dialler:
         if missing <= 0 and not self._lacks_planned(key, part):
             self.looking.discard(key)
             return [], []
-        has_mesh = bool(self.book.known.get(MESH))  # or only these dials connect a site
-        if part is not None and has_mesh and (part.relies_on_plan(now) or part.plans_alone):
+        awaits_mesh = self.keeps_mesh and not self.book.known.get(MESH)  # these dials stand in
+        if part is not None and not awaits_mesh and (part.relies_on_plan(now) or part.plans_alone):
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.joined))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         if part is not None and _is_strained(part):

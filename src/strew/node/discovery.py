@@ -167,6 +167,8 @@ class Discovery:
         neighbours: int,
         admits: Admits,
         sites: Sites,
+        *,
+        keeps_mesh: bool = True,
     ) -> None:
         self.sources = sources
         self.links: dict[PeerId, OpenLink] = {}
@@ -174,7 +176,7 @@ class Discovery:
         self._me = me
         self._rng = rng
         self._admits = admits
-        self._dialler = Dialler(me, neighbours)
+        self._dialler = Dialler(me, neighbours, keeps_mesh=keeps_mesh)
         self._mesh: Mesh | None = None
         """The members that the mesh is reduced to; None while the fleet is small."""
         self._pending = PendingPublications()
@@ -749,6 +751,8 @@ class Discovery:
     def _keep_mesh(self, members: Sequence[Member], now: float) -> list[Action]:
         """Link to all new members of a small fleet, and to a few of a large one."""
         gossip = self.sources.gossip
+        if not self._dialler.keeps_mesh:
+            return []
         if gossip is None or gossip.living <= MESH_MEMBERS_MAX:
             self._mesh = None
             return self._on_peers(MESH, tuple(map(_peer_of, members)), "gossip", now)

@@ -107,8 +107,8 @@ class Node:
 
     `host` is this node's address for trackers; by default the one that they see. `reached_at` is
     its address for members. `incarnation` must grow from one run of the node to the next. `admits`
-    says which publications are trusted. `seeds`, `is_member`, `has_dht` and `known`: see
-    strew.node.sources.
+    says which publications are trusted. With `keeps_mesh` it makes links for later publications.
+    `seeds`, `is_member`, `has_dht` and `known`: see strew.node.sources.
     """
 
     def __init__(
@@ -130,6 +130,7 @@ class Node:
         seeds: Sequence[tuple[str, int]] | None = None,
         is_member: bool = True,
         has_dht: bool = True,
+        keeps_mesh: bool = True,
         reached_at: str = "",
         incarnation: int = 0,
         known: Sequence[Member] = (),
@@ -163,7 +164,9 @@ class Node:
             known=known,
             admits=admits,
         )
-        self._discovery = Discovery(me, rng, sources, neighbours, admits, self.sites)
+        self._discovery = Discovery(
+            me, rng, sources, neighbours, admits, self.sites, keeps_mesh=keeps_mesh
+        )
         self._discovery_due_s: float | None = None
         """The last result of `Discovery.deadline`, which is too slow to call for each chunk."""
         self.needs_decision = True

@@ -44,7 +44,7 @@ from strew.protocol.pacing import Claims, Echo, Pace, Priority, SubflowOffer
 from strew.protocol.packing import Unpacks
 from strew.protocol.paths import Attached, Filler, Stretched
 from strew.protocol.resting import Rest
-from strew.protocol.streams import Report, Route, Subscribe, Unroute, Unsubscribe
+from strew.protocol.streams import Backlog, Report, Route, Subscribe, Unroute, Unsubscribe
 from strew.protocol_number import PROTOCOL, Build, MismatchError
 
 PREFACE = b"\x00strew\r\n"
@@ -117,6 +117,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x32: Subscribe,
     0x33: Unsubscribe,
     0x34: Report,
+    0x35: Backlog,
     0x38: Attached,
     0x39: Stretched,
     0x3A: Filler,

@@ -76,6 +76,10 @@ class Unsubscribe(Wire, frozen=True, array_like=True, gc=False):
     version: Number
 
 
+class Backlog(Wire, frozen=True, array_like=True, gc=False):
+    """Your stream carries much less than I could send. A wider window may help."""
+
+
 class Finding:
     """What a `Report` says about machines. Unknown numbers are ignored."""
 

@@ -31,9 +31,10 @@ def ticket_network(
 
 def ticket_membership(confinement: Confinement, trusts: Admits) -> Membership:
     """Make the membership of a ticket's node. It has no part in the hash table, which would keep
-    entries for any artifact."""
+    entries for any artifact. As nothing more is published, it needs no mesh either."""
     return Membership(
         lambda record: confinement.admits_name(record) and trusts(record),
         incarnation=int(clocks.unix_s() * 1000),
         has_dht=False,
+        keeps_mesh=False,
     )

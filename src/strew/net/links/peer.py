@@ -51,6 +51,7 @@ from strew.protocol.codec import (
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.protocol.paths import Filler
+from strew.protocol.streams import Backlog
 from strew.protocol.sites import EVEN_MAX_S, NEAR_S
 from strew.security.access.wire import on_link
 from strew.security.certificates.identity import Certified
@@ -137,6 +138,8 @@ class ControlConnection(asyncio.Protocol):
                     self._link.is_narrow = True
                 elif type(message) is Filler:
                     pass
+                elif type(message) is Backlog:
+                    self._link.data.allow_trial()
                 elif on_link(message, is_machine=self._is_machine) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:

@@ -118,6 +118,11 @@ class DataConnection:
             self._consider_move(outgoing.header, receives=False)
         self.data_loop.run(self._do, lambda sender: sender.put(outgoing))
 
+    def allow_trial(self) -> None:
+        """Let the window of a stream try to widen, as its sender has a backlog."""
+        if self._window is not None:
+            self._window.stream.has_backlog = True
+
     def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
         """See `ChunkSender.send_at_once`."""
         sender = self._sender

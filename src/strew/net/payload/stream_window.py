@@ -6,7 +6,8 @@ the same small share of the queues, which is just enough for half of the node's 
 path holds comes on top: with less a distant stream starves, and with more it starves the others.
 
 A queue that other traffic has built would starve such a window. A stream that moves its window
-slowly therefore tries a wider one now and then, and keeps it if it becomes much faster.
+slowly therefore tries a wider one now and then, and keeps it if it becomes much faster. A slow link
+looks the same, and there such a trial delays the neighbours. So the sender must report a backlog.
 """
 
 from __future__ import annotations
@@ -70,6 +71,8 @@ class StreamWindow:
         self.is_in_network = False
         """Whether both ends are in one network. A round trip of milliseconds was then probably
         measured behind payload, and includes the share of the queues."""
+        self.has_backlog = False
+        """Whether the sender has reported a backlog since the pause before the next trial."""
         self._start(0, -math.inf)
 
     def _start(self, arrived_bytes: int, now: float) -> None:
@@ -133,6 +136,7 @@ class StreamWindow:
             self._left = self._pause = min(4 * self._pause, PAUSE_MAX)
         elif self._left:
             self._left -= 1
-        elif is_queued and self._factor < FACTOR_MAX:
+            self.has_backlog = False
+        elif is_queued and self.has_backlog and self._factor < FACTOR_MAX:
             self._before = self._best
             self._factor *= WIDER

@@ -143,10 +143,10 @@ class Window:
         """The round trip that was given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
-        self._stream = StreamWindow()
+        self.stream = StreamWindow()
         with suppress(OSError):  # the connection has just ended
             own, other = network_of(sock.getsockname()[0]), network_of(sock.getpeername()[0])
-            self._stream.is_in_network = own == other
+            self.stream.is_in_network = own == other
         self.is_far = False
         """Whether the sender is in another site."""
 
@@ -190,8 +190,8 @@ class Window:
 
     def fit_stream(self, slack_s: float, run_bytes: int) -> None:
         """Like `fit`, for a run of a stream (strew.net.payload.stream_window)."""
-        if self._buckets.down.clock() >= self._stream.due_s:
-            self._stream.run_bytes = run_bytes
+        if self._buckets.down.clock() >= self.stream.due_s:
+            self.stream.run_bytes = run_bytes
             self._fit(slack_s, None)
 
     def _fit(self, slack_s: float, senders: int | None) -> None:
@@ -222,8 +222,8 @@ class Window:
         wanted = None
         if senders is None or self._feeds_streams(1e-6 * min_rtt_us):
             now = self._buckets.down.clock()
-            self._stream.rtt_max_s = math.inf if self.is_far else RTT_MAX_S
-            wanted = self._stream.look(
+            self.stream.rtt_max_s = math.inf if self.is_far else RTT_MAX_S
+            wanted = self.stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
             )
             wanted = wanted if wanted < STREAM_WIDE_BYTES else None

@@ -58,6 +58,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     streams.Subscribe: Proof.LINK,
     streams.Unsubscribe: Proof.LINK,
     streams.Report: Proof.LINK,
+    streams.Backlog: Proof.LINK,
     messages.Passed: Proof.LINK,
     messages.BadChunk: Proof.LINK,
     messages.Distance: Proof.LINK,

@@ -8,12 +8,13 @@ slightly slow one in time, and a short delay does not count.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from strew.protocol.messages import PeerId
-from strew.protocol.streams import TREES, Finding
-from strew.swarm.push.relay import Relay, Subscriber
+from strew.protocol.streams import TREES, Backlog, Finding
+from strew.swarm.push.relay import RUN_S, Relay, Subscriber
 from strew.swarm.state.state import SwarmState
 from strew.swarm.state.timing import UNTIMED_S
 
@@ -36,8 +37,15 @@ UNEVEN_BYTES = 320 << 10
 ZONES_UNEVEN_BYTES = 1 << 20
 """Streams with different round trips share a link so unevenly that a child may lag this much."""
 
+LAGGING_RATIO = 0.4
+"""A child that has this share of the lag that is allowed is falling behind."""
+
 STILL_S = 2.0
 """A child that takes nothing for this long is behind, even if nothing can be compared with it."""
+
+BACKLOG_S, BACKLOG_EVERY_S = 1.0, 0.25
+"""A subscriber has a backlog if chunks wait that will take it this long, and it takes less than
+this node gets. It is told at this interval. Lower: machines that are only late try wider windows."""
 
 
 @dataclass(slots=True)
@@ -60,6 +68,7 @@ class LagWatch:
         self._lags: dict[Subscriber, _Lag] = {}
         self._inflow_bytes = 0
         self._spans_zones = False
+        self._backlogs_s = -math.inf
 
     def look(self, streams: Mapping[PeerId, int], now: float) -> tuple[int, tuple[PeerId, ...]]:
         """The children that lag, and the `Finding`. `streams` says how many each child gets."""
@@ -81,10 +90,23 @@ class LagWatch:
         if state.origin or state.have.complete:
             due_bytes = SIBLING_RATIO * max(taken.values(), default=0)
         excess = {each: self._add(each, due_bytes, taken[each], now) for each in lags}
+        if now >= self._backlogs_s + BACKLOG_EVERY_S:
+            self._backlogs_s = now
+            self._tell_backlogs(excess)
         if max(excess.values(), default=0.0) < 1.0:
             return Finding.BEHIND, ()
-        behind = tuple([each.neighbour.id for each in lags if excess[each] > 0.4])
+        behind = tuple([each.neighbour.id for each in lags if excess[each] > LAGGING_RATIO])
         return Finding.SLOW if len(behind) < len(lags) else Finding.BEHIND, behind[:TREES]
+
+    def _tell_backlogs(self, excess: Mapping[Subscriber, float]) -> None:
+        """Tell the subscribers whose streams may be held back by their windows."""
+        state = self._state
+        is_source = state.origin or state.have.complete
+        for each in self._relay.subscribers.values():
+            if is_source or excess.get(each, 0.0) > LAGGING_RATIO:
+                waiting_bytes = (each.wanted & state.have.bits).bit_count() * state.average_bytes
+                if waiting_bytes * RUN_S > each.recent_bytes * BACKLOG_S > 0.0:
+                    state.send(each.neighbour, Backlog(state.key))
 
     def _add(
         self, subscriber: Subscriber, due_bytes: float, taken_bytes: float, now: float

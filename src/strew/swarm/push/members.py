@@ -63,10 +63,13 @@ class PlanMembers:
 
     @property
     def depth(self) -> int:
-        """About the most hops from the origin to a machine that has come in time."""
-        sizes = [len(batch) for batches in self._batches.values() for batch in batches]
-        zones = bool(self._batches[self._zone]) + len(self._other_zones).bit_length()
-        return zones * max(sizes, default=0).bit_length()
+        """About the most hops from the origin to a machine. Batches that follow each other closely
+        add theirs. Most of a long series is so late that it waits for no hop before it."""
+        hops = 0
+        for batches in self._batches.values():
+            in_series = sum([len(batch).bit_length() for batch in batches])
+            hops = max(hops, min(in_series, 2 * sum(map(len, batches)).bit_length()))
+        return hops * (bool(self._batches[self._zone]) + len(self._other_zones).bit_length())
 
     def zone_of(self, peer: str) -> str:
         return self._present[peer].zone
