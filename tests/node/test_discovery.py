@@ -321,8 +321,14 @@ def test_the_mesh_dials_a_few_members_at_a_time() -> None:
     assert len(dialled(play.do(DialDone(first.host, first.port, first.id))) - met) == 1
 
 
-def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes() -> None:
-    play = Play()
+def test_the_node_of_a_ticket_makes_no_mesh() -> None:
+    play = Play(keeps_mesh=False)
+    assert dialled(play.receive(higher(1)) + play.wait(2 * MESH_OTHER_DIALS_S)) == set()
+
+
+@pytest.mark.parametrize("keeps_mesh", [True, False])
+def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes(keeps_mesh: bool) -> None:
+    play = Play(keeps_mesh=keeps_mesh)
     for other in map(member, range(1, 21)):
         play.receive(other)
     first = dialled(play.names(member(1)) + play.opens() + play.wait(PLAN_WITHIN_S - 0.1))

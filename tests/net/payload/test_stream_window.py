@@ -12,10 +12,11 @@ USUAL = 100_000
 """Half of the rate, for two round trips and the slack."""
 
 
-def course(stream: StreamWindow, rate_of: Callable[[int], float]) -> list[int]:
+def course(stream: StreamWindow, rate_of: Callable[[int], float], backlog=True) -> list[int]:
     """The windows of 30 s as multiples of the usual one, if each gives this rate."""
     now, arrived_bytes, factors = 0.0, 0, []
     while now < 30.0:
+        stream.has_backlog |= backlog
         window = stream.look(RATE, RTT_S, SLACK_S, MINIMUM, arrived_bytes, now)
         arrived_bytes += int(rate_of(window) * (stream.due_s - now))
         now = stream.due_s
@@ -34,6 +35,10 @@ def test_a_window_carries_half_of_the_rate(rate: float, rtt_s: float, window: fl
 @pytest.mark.parametrize("rate", [RATE / 2, RATE / 100])
 def test_neither_a_quick_stream_nor_a_slow_link_has_a_trial(rate: float) -> None:
     assert set(course(StreamWindow(), lambda window: rate)) == {1}
+
+
+def test_a_stream_that_keeps_up_with_its_sender_has_no_trial() -> None:
+    assert set(course(StreamWindow(), lambda window: USUAL / 0.015, backlog=False)) == {1}
 
 
 def test_a_window_behind_a_queue_stays_wider_until_its_stream_ends() -> None:

@@ -84,6 +84,27 @@ async def test_both_dial_at_once_and_keep_one_link() -> None:
         await close(low, high)
 
 
+async def test_a_dial_that_follows_the_answer_to_the_other_side_takes_that_link(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It would replace a link that is in use, and a plan would take the child for gone."""
+    low, high = await Station(LOW).listen(), await Station(HIGH).listen()
+    own_dial, answers, dials = low.port._own_dial, [], []
+
+    def dial_after_both_answers(host: str, theirs: Hello):
+        answers.append(theirs)
+        if len(answers) == 2:
+            dials.append(asyncio.ensure_future(low.dial(high)))
+        return own_dial(host, theirs)
+
+    monkeypatch.setattr(low.port, "_own_dial", dial_after_both_answers)
+    await high.dial(low)
+    assert await dials[0] is low.link and not low.link.dialled
+    await exchange_messages(low, high)
+    assert not low.owner.lost and not high.owner.lost
+    await close(low, high)
+
+
 async def test_a_node_whose_own_dial_gets_no_answer_accepts_the_other_dial(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

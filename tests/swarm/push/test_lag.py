@@ -54,3 +54,30 @@ def test_short_delays_do_not_add_up() -> None:
 @pytest.mark.parametrize("have", [(), ALL])
 def test_an_only_child_that_takes_nothing_is_behind_if_chunks_wait(have) -> None:
     assert ("p: Report BEHIND a" in fed(below="a", have=have).wait(3 * UNTIMED_S)) == bool(have)
+
+
+def told_of_backlog(board: Board, takes_every: dict[str, int]) -> set[str]:
+    """Who is told while 300 chunks come, if each child takes a run after so many of them."""
+    lines = []
+    for step in range(300):
+        if (index := board.swarm.have.count) < 1000:
+            lines += board.streams("pq"[index % 2], index)
+        lines += board.wait(0.01)
+        for name, every in takes_every.items():
+            if step % every == 0 and board.queued[name]:
+                lines += board.takes(name)
+    return set(containing(lines, "Backlog"))
+
+
+def test_only_a_child_that_falls_behind_hears_of_its_backlog() -> None:
+    assert told_of_backlog(fed(1000, "ab"), {"a": 1, "b": 40}) == {"b: Backlog"}
+
+
+def test_a_child_that_is_only_late_hears_of_no_backlog() -> None:
+    board = fed(1000, "a", have=range(600))
+    assert told_of_backlog(board, {"a": 2}) == set()
+    assert board.queued["a"]
+
+
+def test_a_machine_with_the_whole_file_reports_any_backlog() -> None:
+    assert told_of_backlog(fed(1000, "a", have=ALL), {"a": 20}) == {"a: Backlog"}

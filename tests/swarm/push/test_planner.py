@@ -134,7 +134,7 @@ def test_a_named_machine_without_a_port_gets_no_place() -> None:
 
 
 def test_routes_keep_to_their_share_of_the_uplink_when_many_machines_come_late() -> None:
-    board = planning("ab", Board(1000, origin=True, chunk_bytes=16_000))
+    board = planning("ab", Board(4000, origin=True, chunk_bytes=16_000))
     for name in "ab":
         board.subscribes(name)
     for number in range(200):
@@ -147,6 +147,7 @@ def test_routes_keep_to_their_share_of_the_uplink_when_many_machines_come_late()
     payload_bytes = sum(board.neighbour(name).sent_bytes for name in "ab")
     assert sum(len(encode(route)) for route in routes) < 1.25 * ROUTES_RATIO * payload_bytes
     assert len(routes[-1].below) > 170
+    assert board.queued["a"], "the file must outlast the arrivals"
 
 
 def test_a_slow_machine_keeps_its_place_until_it_would_get_a_child() -> None:

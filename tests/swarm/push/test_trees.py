@@ -133,3 +133,8 @@ def test_the_trees_advance_together_and_carry_the_same(count: int, block_bytes: 
 def test_slices_shrink_with_the_depth_within_the_bounds_of_a_route() -> None:
     assert slice_bytes_for(1e8, 20) < slice_bytes_for(1e8, 2)
     assert (slice_bytes_for(0, 0), slice_bytes_for(1e15, 9)) == (SLICE_BYTES_MIN, RUN_BYTES_MAX)
+
+
+@pytest.mark.parametrize(("count", "batches", "depth"), [(16, 1, 5), (12, 3, 8), (16, 16, 10)])
+def test_batches_add_their_hops_up_to_a_limit(count: int, batches: int, depth: int) -> None:
+    assert fleet(count, batches=batches).depth == depth

@@ -27,7 +27,7 @@ from strew.errors import StrewError, UnavailableError
 from strew.logs import Logger
 from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
 from strew.net.links.handshake import Handshake
-from strew.net.links.handshaking import HANDSHAKE_S, HandshakeProtocol
+from strew.net.links.handshaking import CROSSING_S, HANDSHAKE_S, HandshakeProtocol
 from strew.net.links.peer import ControlEncoder, LinkOwner, PeerLink
 from strew.net.links.rerouting import Rerouting
 from strew.net.links.subflow_policy import SubflowPolicy
@@ -173,6 +173,8 @@ class Port:
         self._dials: dict[str, asyncio.Future[PeerLink]] = {}
         """Dials in progress, by session."""
         self._dials_by_address: dict[tuple[str, int], asyncio.Future[PeerLink]] = {}
+        self._answered: dict[tuple[str, int], asyncio.Future[PeerLink | None]] = {}
+        """The dials of peers that this node has just answered, and that its own would replace."""
         self.links: dict[PeerId, PeerLink] = {}
         self.port = 0
         self._paths = Paths()
@@ -265,6 +267,9 @@ class Port:
         """
         if self.keyring.files is None:
             raise UnavailableError(f"cannot connect to {host}:{port} without a certificate")
+        answered = self._answered.get((host, port))
+        if answered is not None and (link := await asyncio.shield(answered)) and not link.closed:
+            return link
         session = secrets.token_hex(8)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
@@ -351,10 +356,20 @@ class Port:
     def _own_dial(self, host: str, theirs: Hello) -> asyncio.Future[PeerLink] | None:
         """This node's dial to a peer that connects at the same time, if this node's link is the one
         to be kept. RFC 4271, section 6.8, resolves collisions of BGP connections in the same
-        way."""
+        way. Without such a dial the peer gets its answer, and a dial that follows waits for it."""
         if self._identity.node >= theirs.node:
             return None
-        return self._dials_by_address.get((host, theirs.port))
+        address, loop = (host, theirs.port), asyncio.get_running_loop()
+        dial = self._dials_by_address.get(address)
+        if dial is None and theirs.channel != "stripe" and address not in self._answered:
+            answered = self._answered[address] = loop.create_future()
+            timer = loop.call_later(CROSSING_S, self._end_answered, address, None)
+            answered.add_done_callback(lambda _: timer.cancel())
+        return dial
+
+    def _end_answered(self, address: tuple[str, int], link: PeerLink | None) -> None:
+        if (answered := self._answered.pop(address, None)) is not None:
+            answered.set_result(link)
 
     def _check_paths(self) -> None:
         """Replace links that lose large packets by links with small segments, measure round trips,
@@ -473,6 +488,7 @@ class Port:
                 # An OSError is normal: the peer is gone already, or file descriptors are used up.
                 if not isinstance(error, OSError):
                     raise
+        self._end_answered((host, hello.port), link)
         if future is not None and not future.done():
             future.set_result(link)
 
@@ -532,6 +548,8 @@ class Port:
         for _, transport, _ in self._half_open.values():
             transport.abort()
         self._half_open.clear()
+        for address in list(self._answered):
+            self._end_answered(address, None)
         self.clients.clear()
         try:
             await self._tasks.aclose()

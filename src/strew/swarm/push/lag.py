@@ -103,7 +103,7 @@ class LagWatch:
         state = self._state
         is_source = state.origin or state.have.complete
         for each in self._relay.subscribers.values():
-            if is_source or excess.get(each, 0.0) > LAGGING_RATIO:
+            if each.sending and (is_source or excess.get(each, 0.0) > LAGGING_RATIO):
                 waiting_bytes = (each.wanted & state.have.bits).bit_count() * state.average_bytes
                 if waiting_bytes * RUN_S > each.recent_bytes * BACKLOG_S > 0.0:
                     state.send(each.neighbour, Backlog(state.key))
