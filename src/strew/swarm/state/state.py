@@ -338,8 +338,9 @@ class SwarmState:
     # --- sending ---------------------------------------------------------------------------------
 
     def is_free_for(self, receiver: Neighbour) -> bool:
-        """Whether a slot and the connection to a neighbour are free for a chunk."""
-        return self.slots.free > 0 and not receiver.sending
+        """Whether a slot and the connection to a neighbour are free for a chunk. Far neighbours
+        have no slots (strew.swarm.sites.exporting)."""
+        return self.slots.free > 0 and not (receiver.sending or receiver.is_far)
 
     def send_chunk(
         self, receiver: Neighbour, index: int, now: float, role: Role = Role.SERVED
