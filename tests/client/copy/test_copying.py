@@ -78,9 +78,6 @@ class Hosts(dict):
         stack.callback(lambda: self[host.name].at_end(host))
         return self[host.name]
 
-    async def until_brought(self):
-        await self.all_brought.wait()
-
     def show(self, progress):
         self.looks += 1
 
@@ -94,8 +91,7 @@ class Hosts(dict):
     async def copying(self, names, selection=EVERYTHING, source="src", **fields):
         """Gives the task of the copy."""
         self.update((name, Session()) for name in names)
-        self.out, self.limit, self.all_brought = Heard(), Deadline(), asyncio.Event()
-        self.all_brought.set()
+        self.out, self.limit = Heard(), Deadline()
         self.looks = 0
         push = Push(source=source, kept=KeptAttributes(selection=selection))
         share = Share(push=push, input_name="piped", listen=Address(LOCAL, 0))
@@ -216,17 +212,6 @@ async def test_hosts_are_told_of_those_that_still_serve(hosts, place):
         await task
     notes = [host["notes"] for host in hosts.out.final["copied"]]
     assert notes == 2 * [[UNSHARED] if place is None else []]
-
-
-async def test_no_order_is_sent_while_strew_is_brought_to_other_hosts(hosts):
-    async with hosts.copying("a"):
-        hosts.all_brought.clear()
-        await hosts["a"].says(READY)
-        await until(lambda: hosts.looks)
-        assert not [shown for shown in hosts.out.shown if shown.stage == "spreading"]
-        assert not hosts["a"].received
-        hosts.all_brought.set()
-        await until(lambda: hosts["a"].received)
 
 
 @pytest.fixture

@@ -260,7 +260,6 @@ class _Copying:
 
     async def _send_ticket(self, session: Session) -> None:
         order = await self._order(has_node=True)
-        await self._logins.until_brought()
         self._offer.is_sending = True
         session.send(order)
 

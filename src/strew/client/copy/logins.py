@@ -4,7 +4,7 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from typing import Any, Final
 
@@ -61,9 +61,6 @@ class Logins:
         self._questions = Questions()
         self._bringing = Bringing(rate, port)
         self._bare_hosts = count()
-        self._being_brought = 0
-        self._all_brought = asyncio.Event()
-        self._all_brought.set()
         self._broken: dict[str, list[str]] = {}
         """The hosts whose own strew does not start, by the reason."""
 
@@ -111,8 +108,6 @@ class Logins:
     async def bring(self, host: Host, session: Session) -> None:
         """Start the bundle by a shell that waits for commands. Raises ConfigurationError if the
         host cannot run it, and another StrewError if the connection fails."""
-        self._being_brought += 1
-        self._all_brought.clear()
         try:
             await self._bringing.start(host.name, session)
         except UnfitError as error:
@@ -120,17 +115,6 @@ class Logins:
                 f"it has no working strew, and none can be brought along: {error.message}",
                 hint=", or ".join(filter(None, (error.hint, how_to_install()))),
             ) from None
-        finally:
-            self._being_brought -= 1
-            if not self._being_brought:
-                self._all_brought.set()
-
-    async def until_brought(self) -> None:
-        """Wait while the bundle is on its way to hosts. The files would take most of the links from
-        it, and a copy ends only when the host that began last has them all."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(waiting.BUNDLE_S):
-                await self._all_brought.wait()
 
     def show(self, progress: TransferListener) -> None:
         """Show how far strew is on its way to hosts, if any needs it."""

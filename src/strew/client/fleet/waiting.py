@@ -64,9 +64,6 @@ own timeout."""
 SILENT_S: Final = 60.0
 """How long to wait for a host of a copy that says nothing. strew there speaks every few seconds."""
 
-BUNDLE_S: Final = 30.0
-"""How long the hosts that are ready wait for those that still get the bundle. One may hang."""
-
 EXIT_S: Final = 10.0
 """How long to wait for a host to clean up after a copy, before its remote shell is killed."""
 

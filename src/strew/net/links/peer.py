@@ -51,8 +51,8 @@ from strew.protocol.codec import (
 from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.protocol.paths import Filler
-from strew.protocol.streams import Backlog
 from strew.protocol.sites import EVEN_MAX_S, NEAR_S
+from strew.protocol.streams import Backlog
 from strew.security.access.wire import on_link
 from strew.security.certificates.identity import Certified
 

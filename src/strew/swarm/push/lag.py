@@ -45,7 +45,7 @@ STILL_S = 2.0
 
 BACKLOG_S, BACKLOG_EVERY_S = 1.0, 0.25
 """A subscriber has a backlog if chunks wait that will take it this long, and it takes less than
-this node gets. It is told at this interval. Lower: machines that are only late try wider windows."""
+this node gets. It is told at this interval. Lower: more trials on slow links."""
 
 
 @dataclass(slots=True)

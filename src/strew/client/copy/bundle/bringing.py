@@ -1,14 +1,17 @@
 """Brings a bundle to hosts. Each part crosses this machine's link once: a host that has it serves
-it to one other host after another, and so do these."""
+it to one other host after another, and so do these. A host that is slow to take it does not hold up
+the next."""
 
 import asyncio
 import itertools
+import math
 import os
 import re
 import secrets
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import MAGIC_NUMBER
@@ -35,6 +38,9 @@ PIECE_BYTES: Final = 64 << 10
 ADDRESSES_MAX: Final = 3
 """How many addresses of a holder are tried. Each one that does not answer costs a host some
 seconds."""
+
+SLOW_RATIO, SLOW_S = 2.0, 1.0
+"""A host is slow if it takes this many times as long for a part as the quickest, and this long."""
 
 SPARE_BYTES: Final = 8 << 20
 """Disk space that the bundle leaves for the temporary files of strew."""
@@ -85,6 +91,7 @@ class _Seats:
     def __init__(self) -> None:
         self._free: asyncio.Queue[_Holder | None] = asyncio.Queue()
         self._count = 0
+        self._quickest_s = math.inf
         self._add(None)
 
     def _add(self, seat: _Holder | None) -> None:
@@ -100,6 +107,19 @@ class _Seats:
         while (seat := await self._free.get()) is not None and seat.session.has_ended:
             self.drop()
         return seat
+
+    async def time(self, seat: _Holder | None, copy: Awaitable[bool]) -> bool:
+        """Await a copy from a seat, and return whether it has succeeded. If it is slow, its holder
+        gets another seat."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        with ExitStack() as stack:
+            if seat is not None and self._quickest_s < math.inf:
+                slow_s = max(SLOW_S, SLOW_RATIO * self._quickest_s)
+                stack.callback(loop.call_later(slow_s, self._add, seat).cancel)
+            if is_copied := await copy:
+                self._quickest_s = min(self._quickest_s, loop.time() - began_s)
+        return is_copied
 
     def give_back(self, seat: _Holder) -> None:
         self._free.put_nowait(seat)
@@ -150,16 +170,14 @@ class Bringing:
                 try:
                     if part is parts[0]:  # late, so that a host has no folder while it waits
                         await _settle(session, disk_bytes)
-                    is_missed = seat is not None and not await _fetch(session, part, seat)
+                    is_missed = not await seats.time(seat, self._copy(host, session, part, seat))
                 finally:
                     if is_missed:
                         seats.drop()
                     elif seat is not None:
                         seats.give_back(seat)
-                if seat is None or is_missed:
+                if is_missed:
                     await self._send(host, session, part)
-                else:
-                    self._arrived_bytes += len(part.archive)
             serving = _read(await _call(session, "start", self._port, *RECEIVE), _Serving)
             addresses = serving.addresses[:ADDRESSES_MAX]
             addresses = [each for each in addresses if re.fullmatch(r"[\w:][\w:.-]*", each)]
@@ -183,6 +201,16 @@ class Bringing:
                 raise UnfitError(part.message)
             parts.append(part)
         return parts
+
+    async def _copy(self, host: str, session: Session, part: Part, seat: _Holder | None) -> bool:
+        """Returns False if the host has not got the part from the holder."""
+        if seat is None:
+            await self._send(host, session, part)
+        elif await _fetch(session, part, seat):
+            self._arrived_bytes += len(part.archive)
+        else:
+            return False
+        return True
 
     async def _send(self, host: str, session: Session, part: Part) -> None:
         """Send a part through the host's own login."""
