@@ -109,7 +109,7 @@ def test_a_command_imports_only_what_it_needs(
     assert (authorities, variable) == ("0", public)
 
 
-def test_the_node_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
+def test_the_node_of_a_copy_imports_only_what_receiving_needs(tmp_path: Path) -> None:
     words = [sys.executable, "-c", CODE, "cp", "--receive", "--json"]
     done = subprocess.run(
         words, input="\n", capture_output=True, text=True, env=environment(tmp_path), check=True
@@ -117,6 +117,7 @@ def test_the_node_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> Non
     authorities, _, *modules = done.stdout.splitlines()[-1].split()
     unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.share", "tomllib"}
     unneeded |= {"strew.tracker.service", "strew.api.server.openapi"}
+    unneeded |= {f"strew.discovery.{name}" for name in ("dht.dht", "announce.records")}
     assert authorities == "0" and "strew.agent.process" in modules
     assert not (unneeded | SERVER) & set(modules)
 

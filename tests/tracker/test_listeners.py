@@ -6,12 +6,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from strew.discovery.announce.registry import (
-    IDLE_INTERVAL_MAX_S,
-    IDLE_INTERVAL_S,
-    LISTENING_INTERVAL_MAX_S,
-    UNHEARD_LEASE_S,
-)
+from strew.discovery.announce.protocol import IDLE_INTERVAL_S, UNHEARD_LEASE_S
+from strew.discovery.announce.registry import IDLE_INTERVAL_MAX_S, LISTENING_INTERVAL_MAX_S
 from tests.agent.gossiping_fleet import until
 from tests.discovery.announce.makers import announce, peer_id
 from tests.tracker.served import Served, served, stream

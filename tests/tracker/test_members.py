@@ -9,7 +9,7 @@ import pytest
 
 from strew.api.formats.values import SwarmSummary
 from strew.content.reference import parse_name
-from strew.discovery.announce.registry import IDLE_INTERVAL_S, LEASE_INTERVALS
+from strew.discovery.announce.protocol import IDLE_INTERVAL_S, LEASE_INTERVALS
 from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import MemberState
 from strew.protocol.publication import Publication

@@ -17,7 +17,7 @@ from strew.content.reference import parse_address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge
 from strew.discovery.announce.protocol import Handout, Holding, Peer
 from strew.discovery.dht.contact import swarm_of
-from strew.discovery.dht.dht import ProvidersFound
+from strew.discovery.dht.messages import ProvidersFound
 from strew.discovery.gossip.exchange import ExchangeAnswered, ExchangeFailed, ExchangeRequested
 from strew.discovery.gossip.gossip import (
     Evicted,

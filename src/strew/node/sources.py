@@ -20,7 +20,7 @@ import math
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import filterfalse
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from blake3 import blake3
@@ -47,16 +47,8 @@ from strew.discovery.announce.protocol import (
     spread_of,
 )
 from strew.discovery.dht.contact import key_of, node_id_of
-from strew.discovery.dht.dht import (
-    ContactNamed,
-    Dht,
-    DhtEvent,
-    DhtSnapshot,
-    Find,
-    Provide,
-    Withdraw,
-)
 from strew.discovery.dht.krpc import Krpc, Query
+from strew.discovery.dht.messages import ContactNamed, DhtEvent, Find, Provide, Withdraw
 from strew.discovery.gossip.gossip import (
     FollowsChanged,
     Gossip,
@@ -84,6 +76,9 @@ from strew.protocol.messages import (
 )
 from strew.protocol.publication import Admits, Publication, admit_all
 from strew.protocol.releases import Deployment
+
+if TYPE_CHECKING:
+    from strew.discovery.dht.dht import Dht, DhtSnapshot
 
 SAMPLE = NEIGHBOURS
 """Members chosen for one swarm: as many as a tracker names. Two thirds of them are in this zone."""
@@ -155,6 +150,8 @@ class PeerSources:
             earlier = own_rng.sample(known, min(BOOTSTRAP_MAX, len(known)))
             bootstrap = (*seeds, *((member.host, member.port) for member in earlier))
             if has_dht:
+                from strew.discovery.dht.dht import Dht  # the node of a ticket starts without it
+
                 node_id = node_id_of(me.id)
                 self._dht = Dht(node_id, own_rng, now, me.port, bootstrap, read_only=not is_member)
             if is_member:

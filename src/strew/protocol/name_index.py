@@ -29,6 +29,9 @@ _Entry = tuple[int, str, str, Publication]
 """Position, artifact, reference, and the record. No two entries have the same first three, which
 decide the order."""
 
+CLOCK_MAX_S: Final = 10_413_792_000.0
+"""The year 2300, beyond the range of Linux clocks: no clock error explains a higher version."""
+
 
 class NameIndex:
     """One publication of each reference: a name, a withdrawn name, or another record of the fleet.
@@ -413,3 +416,9 @@ def _delete_from(groups: dict[str, list[_Entry]], key: str, entry: _Entry) -> li
     if not entries:
         del groups[key]
     return entries
+
+
+def newest_version(names: NameIndex) -> int:
+    """The highest version of names that are positioned by it. Versions near the end of the number
+    range are ignored, because they would leave no room for later ones."""
+    return names.last_position(up_to=int(2 * CLOCK_MAX_S * 1000))

@@ -42,7 +42,15 @@ from strew.discovery.announce.naming import (
     renewed,
 )
 from strew.discovery.announce.patterns import follower_of
-from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Holding, Peer, spread_of
+from strew.discovery.announce.protocol import (
+    PEERS_MAX,
+    UNHEARD_LEASE_S,
+    Announce,
+    Handout,
+    Holding,
+    Peer,
+    spread_of,
+)
 from strew.discovery.announce.records import (
     ArtifactFacts,
     Decision,
@@ -54,7 +62,6 @@ from strew.discovery.announce.records import (
     Refused,
 )
 from strew.discovery.announce.registry import (
-    UNHEARD_LEASE_S,
     AnnounceReceived,
     LeasesDue,
     Registry,

@@ -15,8 +15,7 @@ from strew.discovery.announce.announcer import (
     Nudge,
     SendAnnounce,
 )
-from strew.discovery.announce.protocol import Announce, Handout
-from strew.discovery.announce.registry import UNHEARD_LEASE_S
+from strew.discovery.announce.protocol import UNHEARD_LEASE_S, Announce, Handout
 from strew.protocol.messages import Tick
 from tests.discovery.announce.makers import announce, holding
 

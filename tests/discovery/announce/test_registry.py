@@ -7,11 +7,16 @@ from msgspec.structs import replace
 
 from strew.discovery.announce import peer_selection, registry
 from strew.discovery.announce.naming import PublishAsked
-from strew.discovery.announce.protocol import Announce, Handout, Holding, MachineFacts
+from strew.discovery.announce.protocol import (
+    IDLE_INTERVAL_S,
+    Announce,
+    Handout,
+    Holding,
+    MachineFacts,
+)
 from strew.discovery.announce.records import Decision, Refused
 from strew.discovery.announce.registry import (
     FETCHING_INTERVAL_S,
-    IDLE_INTERVAL_S,
     AnnounceReceived,
     LeasesDue,
     Registry,

@@ -7,11 +7,9 @@ import pytest
 
 from strew.discovery.announce.naming import (
     AHEAD_MAX_S,
-    CLOCK_MAX_S,
     PublishAsked,
     RecordGiven,
     WithdrawAsked,
-    newest_version,
     renewals,
     renewed,
     version_to_sign,
@@ -27,7 +25,7 @@ from strew.discovery.announce.registry import (
     RegistryEvent,
 )
 from strew.errors import ProtocolError
-from strew.protocol.name_index import NameIndex
+from strew.protocol.name_index import CLOCK_MAX_S, NameIndex, newest_version
 from strew.protocol.publication import Publication, is_renewal, is_withdrawn
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.policy import Trust

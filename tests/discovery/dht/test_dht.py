@@ -18,13 +18,7 @@ from strew.discovery.dht.dht import (
     SELF_LOOKUP_S,
     SETTLE_S,
     UPKEEP_S,
-    ContactNamed,
     Dht,
-    DhtEvent,
-    Find,
-    Provide,
-    ProvidersFound,
-    Withdraw,
 )
 from strew.discovery.dht.krpc import (
     AnnouncePeer,
@@ -37,6 +31,14 @@ from strew.discovery.dht.krpc import (
     Query,
     UnknownQuery,
     encode,
+)
+from strew.discovery.dht.messages import (
+    ContactNamed,
+    DhtEvent,
+    Find,
+    Provide,
+    ProvidersFound,
+    Withdraw,
 )
 from strew.discovery.dht.providers import REPUBLISH_S
 from strew.discovery.dht.queries import TIMEOUT_S

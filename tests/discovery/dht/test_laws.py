@@ -11,7 +11,8 @@ import pytest
 
 from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import Address, Contact, Key, NodeId, node_id_of
-from strew.discovery.dht.dht import Dht, DhtEvent, Find, Provide, ProvidersFound
+from strew.discovery.dht.dht import Dht
+from strew.discovery.dht.messages import DhtEvent, Find, Provide, ProvidersFound
 from strew.discovery.dht.providers import EXPIRY_S, REPUBLISH_S
 from strew.discovery.dht.queries import TIMEOUT_S
 from strew.discovery.dht.routing import BUCKET_CONTACTS_MAX

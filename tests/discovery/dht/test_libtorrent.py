@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from strew.discovery.dht.contact import ID_BYTES, Address, Key, node_id_of
-from strew.discovery.dht.dht import Dht, DhtEvent, Find, Provide, ProvidersFound
+from strew.discovery.dht.dht import Dht
 from strew.discovery.dht.krpc import BYTES_IN_MAX, Krpc, decode, encode
+from strew.discovery.dht.messages import DhtEvent, Find, Provide, ProvidersFound
 from strew.protocol.messages import DatagramReceived, PeerId, SendDatagram, Tick
 
 pytestmark = pytest.mark.system

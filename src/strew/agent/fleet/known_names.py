@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING, Never
 
 from strew import clocks
 from strew.agent.driver import Driver
-from strew.discovery.announce.naming import newest_version
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.node import Remembered
-from strew.protocol.name_index import JoinedNames, NameIndex
+from strew.protocol.name_index import JoinedNames, NameIndex, newest_version
 from strew.protocol.publication import Admits, Publication
 
 if TYPE_CHECKING:

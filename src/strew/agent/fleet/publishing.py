@@ -22,7 +22,6 @@ from strew.content.manifest import Manifest
 from strew.discovery.announce.naming import (
     draft_of,
     misfit,
-    newest_version,
     next_version,
     out_of_order,
     renewals,
@@ -34,6 +33,7 @@ from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
+from strew.protocol.name_index import newest_version
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.records import FleetRecord
 from strew.protocol.releases import is_pointer

@@ -29,6 +29,7 @@ from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.protocol import (
+    IDLE_INTERVAL_S,
     LIVES_THERE,
     Announce,
     Handout,
@@ -37,7 +38,6 @@ from strew.discovery.announce.protocol import (
     decoded,
 )
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
-from strew.discovery.announce.registry import IDLE_INTERVAL_S
 from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger

@@ -17,9 +17,14 @@ import random
 
 import msgspec
 
-from strew.discovery.announce.protocol import Announce, Handout
+from strew.discovery.announce.protocol import (
+    IDLE_INTERVAL_S,
+    UNHEARD_LEASE_S,
+    Announce,
+    Handout,
+    is_fetching,
+)
 from strew.discovery.announce.rate_limit import full_bucket
-from strew.discovery.announce.registry import IDLE_INTERVAL_S, UNHEARD_LEASE_S, is_fetching
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Action, Event, Tick
 

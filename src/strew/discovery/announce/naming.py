@@ -26,7 +26,7 @@ from strew.discovery.announce.records import (
 from strew.errors import ProtocolError
 from strew.protocol.envelope import envelope_of
 from strew.protocol.messages import PeerId
-from strew.protocol.name_index import NameIndex
+from strew.protocol.name_index import CLOCK_MAX_S
 from strew.protocol.publication import Publication, ReferenceText, is_withdrawn, rank
 from strew.protocol.records import FleetRecord, Withdrawal
 from strew.protocol.releases import is_active_name
@@ -36,8 +36,6 @@ AHEAD_MAX_S = 86_400.0
 publishers with a wrong time zone are rejected; higher: one wrong clock moves all later versions
 into the future."""
 
-CLOCK_MAX_S = 10_413_792_000.0
-"""The year 2300, beyond the range of Linux clocks: no clock error explains a higher version."""
 
 REFERENCES_MAX = 100_000
 """Maximum number of names at a tracker, with about 700 bytes of memory each."""
@@ -88,12 +86,6 @@ class WithdrawAsked(msgspec.Struct, frozen=True):
 def next_version(last: int, now_s: float) -> int:
     """The version that follows `last`."""
     return max(last + 1, int(now_s * _MS_PER_S))
-
-
-def newest_version(names: NameIndex) -> int:
-    """The highest version of names that are positioned by it. Versions near the end of the number
-    range are ignored, because they would leave no room for later ones."""
-    return names.last_position(up_to=int(2 * CLOCK_MAX_S * _MS_PER_S))
 
 
 def is_too_far(version: int, last: int, now_s: float) -> bool:

@@ -47,6 +47,15 @@ INLINE_BYTES_IN_ALL, INLINE_MANIFEST_BYTES_MIN = 128 << 10, 2 << 10
 each is no larger than a list of peers (`INLINE_MANIFEST_BYTES_MIN`). Most nodes also ask the peer
 that invites them, so the origin would send both."""
 
+IDLE_INTERVAL_S = 30.0
+"""Interval for an idle node: 33 announces per second for 1000 nodes."""
+
+LEASE_INTERVALS = 3
+"""Length of a lease in intervals: two announces in a row may be lost."""
+
+UNHEARD_LEASE_S = LEASE_INTERVALS * IDLE_INTERVAL_S
+"""Lease of a node whose event stream has ended."""
+
 HOLDINGS_MAX = 1024
 """Artifacts that a node can report: with 500 bytes each, half of the largest request."""
 
@@ -276,3 +285,8 @@ def decoded(body: bytes, decoder: msgspec.json.Decoder[_Message], what: str) -> 
 def spread_of(nodes: int) -> float:
     """Time over which this many nodes should spread their announces."""
     return max(0, nodes - NODES_AT_ONCE) / SPREAD_NODES_PER_S
+
+
+def is_fetching(announce: Announce) -> bool:
+    """Whether a node downloads anything."""
+    return any(holding.state == "fetching" for holding in announce.holdings)

@@ -36,9 +36,11 @@ from strew.discovery.announce.naming import (
 from strew.discovery.announce.patterns import follows, name_of
 from strew.discovery.announce.peer_selection import SAMPLE, select_peers, share_of_reply
 from strew.discovery.announce.protocol import (
+    IDLE_INTERVAL_S,
     INLINE_BYTES_IN_ALL,
     INLINE_MANIFEST_BYTES_MAX,
     INLINE_MANIFEST_BYTES_MIN,
+    LEASE_INTERVALS,
     LIVES_THERE,
     NEARBY_MAX,
     OWN_FOLDER,
@@ -49,6 +51,7 @@ from strew.discovery.announce.protocol import (
     Holding,
     Nearby,
     Peer,
+    is_fetching,
 )
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S, TRACKER_SLACK, full_bucket
 from strew.discovery.announce.records import (
@@ -76,8 +79,6 @@ FETCHING_PER_NODE_S = 0.002
 """Above 5000 nodes the interval grows with their number, so that there are at most 500 announces
 per second, about 0.8 of a core. A node whose state changes still announces at once."""
 
-IDLE_INTERVAL_S = 30.0
-"""Interval for an idle node: 33 announces per second for 1000 nodes."""
 
 IDLE_PER_NODE_S = 0.06
 IDLE_INTERVAL_MAX_S = 120.0
@@ -94,11 +95,6 @@ LINKED_WITHIN_S = 4 * IDLE_INTERVAL_S
 """Within this time a new node has a link within its site, or has reported that it reaches nobody
 there."""
 
-LEASE_INTERVALS = 3
-"""Length of a lease in intervals: two announces in a row may be lost."""
-
-UNHEARD_LEASE_S = LEASE_INTERVALS * IDLE_INTERVAL_S
-"""Lease of a node whose event stream has ended."""
 
 OVERDUE_RATIO = 1.2
 """Multiple of the interval after which an announce is overdue, and the node may announce from
@@ -369,11 +365,6 @@ def _latest_of(announce: Announce, view: RegistryView, name: str, file: str) -> 
     last = next((r for r in versions if follows(announce.follows, r.reference)), None)
     found = filter(None, (last, view.publication(f"{name}:{CURRENT}")))
     return [record for record in found if follows(announce.follows, record.reference)]
-
-
-def is_fetching(announce: Announce) -> bool:
-    """Whether a node downloads anything."""
-    return any(holding.state == "fetching" for holding in announce.holdings)
 
 
 def _fetches_with_site(announce: Announce) -> bool:

@@ -37,12 +37,20 @@ from strew.discovery.dht.krpc import (
     UnknownQuery,
 )
 from strew.discovery.dht.lookup import Lookup, LookupCandidate, Purpose, Search, SearchRecord
+from strew.discovery.dht.messages import (
+    ContactNamed,
+    DhtEvent,
+    Find,
+    Provide,
+    ProvidersFound,
+    Withdraw,
+)
 from strew.discovery.dht.providers import Providers, Publishing
 from strew.discovery.dht.queries import PendingQuery, Queries
 from strew.discovery.dht.routing import RoutingTable
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
-from strew.protocol.messages import Action, DatagramReceived, Event, SendDatagram, Tick
+from strew.protocol.messages import Action, DatagramReceived, SendDatagram, Tick
 
 SEEDS_MAX = 16
 """Maximum number of bootstrap addresses."""
@@ -102,44 +110,6 @@ FOUND_MAX = 1000
 
 RECORDS_MAX = 32
 """Finished searches kept for `snapshot`."""
-
-
-class ContactNamed(Event, frozen=True, gc=False):
-    """An address from another source, at which there may be a node of the hash table."""
-
-    host: str
-    port: int
-
-
-class Provide(Event, frozen=True, gc=False):
-    """This node has `key` and serves it at `port`: announce it from now on."""
-
-    key: Key
-    port: int
-
-
-class Withdraw(Event, frozen=True, gc=False):
-    """This node no longer has `key`. Its records expire within half an hour."""
-
-    key: Key
-
-
-class Find(Event, frozen=True, gc=False):
-    """Search for providers of `key`. Ignored while such a search is running."""
-
-    key: Key
-
-
-class ProvidersFound(Action, frozen=True, gc=False):
-    """New providers from a search. They may be gone, or be this node itself. The last action of a
-    search has `done` set and no addresses."""
-
-    key: Key
-    addresses: tuple[Address, ...]
-    done: bool
-
-
-DhtEvent = Tick | DatagramReceived | ContactNamed | Provide | Withdraw | Find
 
 
 class DhtSnapshot(Struct, frozen=True):

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strew.api.client.negotiating import Negotiator
-from strew.discovery.announce.naming import CLOCK_MAX_S
 from strew.logs import Logger
 from strew.protocol.envelope import decode
 from strew.protocol.messages import PeerId
+from strew.protocol.name_index import CLOCK_MAX_S
 from strew.protocol.publication import Publication
 from strew.protocol.records import Eviction, Revocation
 from strew.security.certificates.identity import EVICTED_BACK_S

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from strew import clocks
 from strew.api.server.events import EventFeed
+from strew.discovery.announce.protocol import IDLE_INTERVAL_S, UNHEARD_LEASE_S
 from strew.discovery.announce.records import NodeRecord, PutNode
-from strew.discovery.announce.registry import IDLE_INTERVAL_S, UNHEARD_LEASE_S
 from strew.discovery.gossip.membership import GONE
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.protocol.messages import PeerId

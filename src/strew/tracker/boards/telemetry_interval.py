@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from strew.discovery.announce.registry import IDLE_INTERVAL_S
+from strew.discovery.announce.protocol import IDLE_INTERVAL_S
 from strew.telemetry.protocol import giving_way_s
 
 NEXT_MIN_S: Final = 1.0

@@ -15,10 +15,10 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.protocol import Holding, MachineFacts, Peer
+from strew.discovery.announce.protocol import LEASE_INTERVALS, Holding, MachineFacts, Peer
 from strew.discovery.announce.rate_limit import TRACKER_SLACK, full_bucket
 from strew.discovery.announce.records import NodeRecord, TrackedHolding
-from strew.discovery.announce.registry import IDLE_INTERVAL_MAX_S, LEASE_INTERVALS
+from strew.discovery.announce.registry import IDLE_INTERVAL_MAX_S
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import ArtifactText, PatternText
 from strew.protocol.releases import Deployment

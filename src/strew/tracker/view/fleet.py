@@ -27,7 +27,6 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.address import is_behind_nat
-from strew.discovery.announce.naming import newest_version
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
@@ -40,7 +39,7 @@ from strew.logs import Logger
 from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.envelope import subject_in
 from strew.protocol.messages import PeerId
-from strew.protocol.name_index import NameIndex
+from strew.protocol.name_index import NameIndex, newest_version
 from strew.protocol.prefetches import is_mirror_pattern, is_too_old
 from strew.protocol.publication import Publication
 from strew.protocol.records import Forgetting
