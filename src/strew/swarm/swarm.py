@@ -335,11 +335,6 @@ class Swarm:
         return self._state.find(peer)
 
     @property
-    def makes_plans(self) -> bool:
-        """Whether this node makes the plans of its site: it is the origin, or the gateway."""
-        return self._state.origin
-
-    @property
     def incoming(self) -> Incoming:
         """The chunks on their way here; to be read only."""
         return self._state.incoming

@@ -32,6 +32,10 @@ def gateway_of(board):
     return board.swarm.snapshot()["gateway"]
 
 
+def is_gateway(board):
+    return gateway_of(board) == "m"
+
+
 def requests(lines, name):
     return [int(line.split()[-1]) for line in containing(lines, f"{name}: Request")]
 

@@ -15,6 +15,7 @@ from tests.swarm.sites.neighbours import (
     CLAIMED_S,
     LARGE_BYTES,
     RTT_S,
+    is_gateway,
     joins,
     lone_gateway,
     requests,
@@ -215,7 +216,7 @@ def test_what_was_requested_from_a_sender_that_leaves_is_requested_from_another(
 def test_a_machine_that_is_not_fit_fetches_for_itself_and_claims_nothing():
     board, first = gateway(fit=False)
     board.wait(1.0)
-    assert first == [0, 1] and not board.swarm.makes_plans
+    assert first == [0, 1] and not is_gateway(board)
 
 
 def test_an_origin_that_is_filling_asks_only_its_named_sources():
@@ -291,7 +292,7 @@ def test_what_a_far_neighbour_announces_is_requested():
     board = Board()
     site(board, "x", is_origin=True)
     board.wait(CLAIMED_S)
-    assert board.swarm.makes_plans and board.swarm.unavailable.bit_count() == 100
+    assert is_gateway(board) and board.swarm.unavailable.bit_count() == 100
     assert requests(board.has("x", 7) + board.wait(0.1), "x") == [7]
     assert board.swarm.unavailable.bit_count() == 99
 
@@ -301,7 +302,7 @@ def test_a_site_with_an_origin_elects_no_gateway_for_chunks_that_no_other_site_h
     board.joins("o", origin=True)
     site(board, "x", is_origin=True)
     board.wait(5.0)
-    assert not board.swarm.makes_plans
+    assert not is_gateway(board)
 
 
 def test_sends_to_a_far_neighbour_end_when_it_cancels_them_or_leaves():

@@ -14,7 +14,7 @@ from strew.swarm.push.members import PlanMembers
 from strew.swarm.sites.importing import SMALL_BYTES
 from strew.swarm.state.timing import STARTS_ROUND_TRIPS
 from tests.swarm.board import ALL, KEY, Board, containing, member, planned
-from tests.swarm.sites.neighbours import CLAIMED_S, RTT_S, gateway_of, joins
+from tests.swarm.sites.neighbours import CLAIMED_S, RTT_S, gateway_of, is_gateway, joins
 
 CHUNK_BYTES = 2 * SMALL_BYTES // 100
 
@@ -105,7 +105,7 @@ def test_a_machine_at_which_the_plan_enters_tells_its_site_that_it_needs_no_gate
     assert gateway_of(board) == "origin"
     board.has("p", *range(50))
     stream(board, range(4), 0.01, 0.01)
-    assert not containing(board.wait(1.0), "Request") and not board.swarm.makes_plans
+    assert not containing(board.wait(1.0), "Request") and not is_gateway(board)
 
 
 def test_a_late_machine_enrols_at_the_origin_through_the_entry():
@@ -120,7 +120,7 @@ def test_a_site_waits_for_the_plan_until_another_is_far_ahead(held, claims):
     board = Board()
     joins(board, "x", range(held), far=True, apart=False)
     board.wait(CLAIMED_S)
-    assert board.swarm.makes_plans == claims
+    assert is_gateway(board) == claims
 
 
 @pytest.mark.parametrize(("far_s", "leaves"), [(0.1, True), (0.03, False)])
@@ -128,14 +128,14 @@ def test_a_site_whose_link_is_much_slower_than_its_machines_leaves_and_remembers
     board, _ = entry()
     stream(board, range(60), far_s, 0.01)
     assert (InletIsSlow(False) in board.swarm.handle(Tick(), board.now)) == leaves
-    assert board.swarm.makes_plans == leaves
+    assert is_gateway(board) == leaves
 
 
 def test_the_slow_start_of_a_far_link_is_not_taken_for_its_rate():
     board, _ = entry()
     stream(board, range(STARTS_ROUND_TRIPS), RTT_S, 0.001)
     board.play(Tick())
-    assert not board.swarm.makes_plans
+    assert not is_gateway(board)
 
 
 @pytest.mark.parametrize(("far_s", "leaves"), [(0.05, True), (0.025, False)])
@@ -143,7 +143,7 @@ def test_a_machine_that_lags_takes_its_site_out_unless_it_is_slow_itself(far_s, 
     board, _ = entry()
     stream(board, range(60), far_s, 0.02)
     assert ("p: Report APART m" in board.receives("p", Inlet(KEY, True))) == leaves
-    assert board.swarm.makes_plans == leaves
+    assert is_gateway(board) == leaves
 
 
 def test_a_link_that_only_seems_far_does_not_end_the_plan_of_the_origins_own_site():
@@ -152,7 +152,7 @@ def test_a_link_that_only_seems_far_does_not_end_the_plan_of_the_origins_own_sit
     stream(board, range(60), 0.1, 0.01)
     assert InletIsSlow(False) not in board.swarm.handle(Tick(), board.now)
     board.receives("p", Inlet(KEY, True))
-    assert not board.swarm.makes_plans
+    assert not is_gateway(board)
 
 
 def test_zones_that_differ_only_by_a_slash_get_places():

@@ -22,6 +22,7 @@ from tests.swarm.sites.neighbours import (
     CLAIMED_S,
     RTT_S,
     gateway_of,
+    is_gateway,
     joins,
     lone_gateway,
     requests,
@@ -105,7 +106,7 @@ def test_a_gateway_that_is_outbid_withdraws_its_requests_and_follows_the_other()
     open_requests = requests(board.wait(CLAIMED_S), "x")
     lines = board.receives("z", Gateway(KEY, 1, False, "z"))
     assert len(containing(lines, "x: Cancel")) == len(open_requests) > 0
-    assert not board.swarm.makes_plans and board.neighbour("z").origin
+    assert not is_gateway(board) and board.neighbour("z").origin
 
 
 def test_the_origin_outbids_a_claim_and_ignores_an_absurd_one():
