@@ -32,7 +32,7 @@ from bench.harness.figures import Figure, number, surroundings
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.discovery.dht.contact import key_of
-from strew.discovery.dht.dht import ProvidersFound
+from strew.discovery.dht.messages import ProvidersFound
 from strew.discovery.gossip.exchange import AnswerExchange, Exchange
 from strew.discovery.gossip.membership import MemberGone
 from strew.discovery.gossip.names import NameUpdated

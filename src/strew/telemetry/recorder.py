@@ -272,6 +272,11 @@ class Recorder:
         """Whether no machine has reported a complete download."""
         return not any(machine.timeline for machine in self._machines.values())
 
+    @property
+    def has_followers(self) -> bool:
+        """Whether any machine but an origin has reported."""
+        return any(each.swarm and not each.swarm.origin for each in self._machines.values())
+
     def snapshot(
         self,
         partial: str = "",

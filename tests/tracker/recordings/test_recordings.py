@@ -104,6 +104,15 @@ async def test_it_is_over_soon_after_all_that_follow_are_done() -> None:
     assert [machine.done_s for machine in recording.followers] == [10.0, 21.0]
 
 
+@pytest.mark.parametrize(("early", "done_s"), [(origin(0), 10.0), (fetching(), 30.0)])
+async def test_times_count_from_a_newer_name_unless_somebody_has_fetched(early, done_s) -> None:
+    on = Recorded(View(node(1)))
+    on.hear(0, early, 1.0)
+    on.view.published += 20.0
+    on.hear(1, DONE, 30.0)
+    assert (await on.recordings.recording(ID)).followers[-1].done_s == done_s
+
+
 async def test_a_follower_that_has_not_begun_is_waited_for() -> None:
     on = Recorded(View(node(1), node(2)))
     on.hear(1, DONE, 10.0)

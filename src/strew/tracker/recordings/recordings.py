@@ -107,20 +107,23 @@ class Recordings:
                 running.ended_s = now
 
     def _recorded(self, swarm: SwarmTelemetry, now: float) -> _Running | None:
-        """The recording that a message belongs to, begun if it is the first of a publication."""
+        """The recording that a message belongs to, begun if it is the first of a publication. One
+        in which nobody has fetched gives way to a newer name."""
         artifact = ArtifactId(swarm.artifact)
         running = self._running.get(artifact)
-        if running is not None:
+        if running is not None and running.recorder.has_followers:
             return running
         names = self._view.names_of(artifact)
         if not names or not names[0].name:  # the layers of an image have no telemetry
-            return None
+            return running
         newest = first_of_transfer(names)
+        if running is not None and newest.published_s <= running.recorder.publication.published_s:
+            return running
         if self._closed_unix_s.get(artifact, 0.0) >= newest.published_s:
             return None
         if swarm.chunk_count != newest.chunk_count:
             raise ProtocolError(f"telemetry of {swarm.chunk_count} chunks of {artifact}")
-        if len(self._running) >= RUNNING_MAX:
+        if running is None and len(self._running) >= RUNNING_MAX:
             silent = min(self._running, key=lambda other: self._running[other].heard_s)
             del self._running[silent]
         running = self._running[artifact] = _Running(newest, now)
