@@ -101,7 +101,7 @@ STREAM_TICK_S, STREAM_TICK_MAX_S = 0.1, 1.0
 it has timed a hop, the pauses grow with the time that it has waited."""
 
 
-_OF_PLANS = frozenset((Route, Unroute, Subscribe, Unsubscribe, Report, Enrol, Inlet))
+_OF_PLANS = frozenset((Route, Unroute, Subscribe, Unsubscribe, Report, Passed, Enrol, Inlet))
 """The messages that mean the same from a neighbour of any site."""
 
 

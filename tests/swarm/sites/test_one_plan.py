@@ -11,6 +11,7 @@ from strew.protocol.gateways import Enrol, Gateway, Inlet, InletIsSlow
 from strew.protocol.messages import NeighbourJoined, PeerId, Role, Tick
 from strew.protocol.streams import TREES, Finding, Report, Route
 from strew.swarm.push.members import PlanMembers
+from strew.swarm.sites.border import DRAINED_S
 from strew.swarm.sites.importing import SMALL_BYTES
 from strew.swarm.state.timing import STARTS_ROUND_TRIPS
 from tests.swarm.board import ALL, KEY, Board, containing, member, planned
@@ -144,6 +145,14 @@ def test_a_machine_that_lags_takes_its_site_out_unless_it_is_slow_itself(far_s, 
     stream(board, range(60), far_s, 0.02)
     assert ("p: Report APART m" in board.receives("p", Inlet(KEY, True))) == leaves
     assert is_gateway(board) == leaves
+
+
+def test_a_new_gateway_does_not_request_what_the_ended_streams_may_still_bring():
+    board, _ = entry()
+    stream(board, range(90), 0.05, 0.02)
+    lines = board.receives("p", Inlet(KEY, True)) + board.has("p", *range(100))
+    assert is_gateway(board) and not containing(lines, "p: Request")
+    assert containing(board.wait(2 * DRAINED_S), "p: Request")
 
 
 def test_a_link_that_only_seems_far_does_not_end_the_plan_of_the_origins_own_site():

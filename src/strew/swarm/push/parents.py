@@ -2,7 +2,8 @@
 
 A chunk that a stream will bring is *expected*, and is not requested. It is left to pull when its
 stream stands still although neighbours have it, or when the stream is far from it and many
-neighbours are done. So a transfer completes without any plan, as long as the chunks exist.
+neighbours are done, or its parent in another zone is. So a transfer completes without any plan, as
+long as the chunks exist.
 """
 
 from __future__ import annotations
@@ -328,8 +329,14 @@ class Parents:
             stream.is_stalled = now - stream.heard_s > self._patience_s(stream, arriving)
             parent = stream.parent
             if not stream.is_stalled:
-                state.expected |= wanted
-                state.imminent |= _next_of(wanted, stream.cursor, next_count)
+                imminent = _next_of(wanted, stream.cursor, next_count)
+                is_overtaken = (
+                    parent
+                    and parent.have.complete
+                    and not (parent.near or parent.origin or parent.is_far)
+                )
+                state.expected |= imminent if is_overtaken and not state.origin else wanted
+                state.imminent |= imminent
             if parent is None or not (stream.is_stalled and parent.have.bits & wanted):
                 stream.excused_s = now
             elif now - stream.excused_s > self._patience_s(stream, arriving):

@@ -242,13 +242,14 @@ class Planner:
             is_repeated = parent in self._doubts.get(child, ())
             zone_of = self._members.zone_of
             is_inlet = is_origin or zone_of(parent) != zone_of(child)
-            if (
-                self._doubt(child, parent) > 1
-                or is_origin
-                or (is_inlet and self._doubt(parent, child) <= TREES)
-            ):
+            if self._doubt(child, parent) > 1 or is_origin:
                 self._leave_out(child, now)
+            elif is_inlet and self._doubt(parent, child) <= TREES:
+                self._leave_out(child, now)
+                self._doubt(parent, child)  # it is not cleared, so that a third child decides
             elif self._doubt(parent, child) > 1:
+                for other in self._doubts[parent] if is_inlet else ():
+                    self._members.acquit(other)
                 self._leave_out(parent, now, is_sender=True)
             elif is_repeated and len(children) == 1:
                 is_only = self._trees.children_of(parent).count(child) == TREES

@@ -66,12 +66,14 @@ class UplinkProbe:
     def _send(self, trees: Trees, bytes_per_s: float, now: float) -> None:
         state = self._state
         for root in self._relay.subscribers.values():
-            for peer in trees.children_of(root.neighbour.id):
-                child = state.neighbours.get(PeerId(peer))
-                if child is None or peer in self._tried or peer in self._roots:
+            peers = [p for p in trees.children_of(root.neighbour.id) if p not in self._roots]
+            children = list(filter(None, [state.find(PeerId(peer)) for peer in peers]))
+            beside = [n for n in children if n.zone == root.neighbour.zone and not n.is_far]
+            for child in beside or children:  # the link between zones would slow a probe down
+                if child.id in self._tried:
                     continue
                 index = (root.wanted & state.have.bits & ~child.have.bits).bit_length() - 1
-                if index >= 0 and child.zone == root.neighbour.zone and state.is_free_for(child):
+                if index >= 0 and state.is_free_for(child):
                     due_s = now + state.lengths[index] / (FASTER_RATIO * bytes_per_s)
                     self._probe = _Probe(child.id, index, due_s)
                     self._tried.add(child.id)

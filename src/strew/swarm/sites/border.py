@@ -35,6 +35,9 @@ from strew.swarm.state.state import SwarmState
 DRAINING_S, DRAINING_BYTES = 1.0, 1 << 20
 """Streams from another site may bring this much in this time after they were ended."""
 
+DRAINED_S = 0.2
+"""They have ended after this time without a chunk. Neighbours have then announced theirs."""
+
 
 class Border:
     """Handles the far neighbours of one swarm. It does nothing while there are none."""
@@ -49,6 +52,9 @@ class Border:
         """The feeders, as last sent to all far neighbours."""
         self._fetches = False
         """Whether this node requested chunks from far neighbours at the last decision."""
+        self._streamed = (0, -math.inf)
+        """The bytes that streams have brought, and when that number has last changed."""
+        self._was_draining = False
 
     @property
     def is_active(self) -> bool:
@@ -140,10 +146,13 @@ class Border:
         if state.is_gateway and not self.bases.may_begin(now):
             return
         if fetches:
-            if not self._fetches:
+            after = self._after_streams(now)
+            is_draining = after > 0 and self._are_draining(now)
+            if not self._fetches or is_draining != self._was_draining:
                 self.importing.on_changed()
-            first = first or self._after_streams(now)
-            self.importing.request(now, first=first, only_named=only_named)
+            self._was_draining = is_draining
+            least = after * is_draining
+            self.importing.request(now, first=first or after, least=least, only_named=only_named)
         elif self._fetches:
             for source in list(state.imports.senders()):
                 self.importing.cancel_all(source)
@@ -156,6 +165,12 @@ class Border:
         if now > self._planning.left_s + DRAINING_S:
             return 0
         return lowest_index(state.missing) + math.ceil(DRAINING_BYTES / state.average_bytes)
+
+    def _are_draining(self, now: float) -> bool:
+        """Whether the streams that this site has ended still bring chunks."""
+        if self._streamed[0] != self._state.streamed_bytes:
+            self._streamed = self._state.streamed_bytes, now
+        return now < self._streamed[1] + DRAINED_S
 
     def tick(self, now: float, *, is_fit: bool) -> None:
         """Look at what is late, and at whether this site needs a gateway."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from strew.protocol.messages import Close, Nack, Offer, Role, SendChunk
+from strew.protocol.messages import Close, Nack, Offer
 from strew.swarm.haves import Haves
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
@@ -70,8 +70,7 @@ class Exporting:
         if not is_here or len(requester.sending) >= FAR_PIPELINE_MAX:
             state.send(requester, Nack(state.key, index))
         elif index not in requester.sending:
-            requester.sending[index] = now
-            state.actions.append(SendChunk(requester.id, state.key, index, Role.SERVED))
+            state.send_chunk(requester, index, now)
 
     def on_sent(self, receiver: Neighbour, index: int, now: float, *, done: bool) -> None:
         """A chunk was sent, or will not be."""

@@ -113,13 +113,14 @@ class Importing:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def request(self, now: float, *, first: int, only_named: bool) -> None:
-        """Fill the windows of the senders, with the chunks from `first` on before others. With
-        `only_named` those of named sources alone."""
+    def request(self, now: float, *, first: int, least: int, only_named: bool) -> None:
+        """Fill the windows of the senders, with the chunks from `first` on before others, and with
+        none before `least`. With `only_named` those of named sources alone."""
         if not self._stirred and self._choices is not None:
             return
         state, sourcing = self._state, self.sourcing
         wanted = state.lacked_by_site & ~(state.incoming.in_flight | self._imports.in_flight)
+        wanted = wanted >> least << least
         if first and (wanted & sourcing.held) >> first:
             wanted = wanted >> first << first
         stirred, self._stirred = self._stirred, {}

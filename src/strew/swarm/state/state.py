@@ -338,18 +338,17 @@ class SwarmState:
     # --- sending ---------------------------------------------------------------------------------
 
     def is_free_for(self, receiver: Neighbour) -> bool:
-        """Whether a slot and the connection to a neighbour are free for a chunk. Far neighbours
-        have no slots (strew.swarm.sites.exporting)."""
-        return self.slots.free > 0 and not (receiver.sending or receiver.is_far)
+        """Whether a slot and the connection to a neighbour are free for a chunk."""
+        return self.slots.free > 0 and not receiver.sending
 
     def send_chunk(
         self, receiver: Neighbour, index: int, now: float, role: Role = Role.SERVED
     ) -> None:
-        """Send a chunk outside the streams."""
-        if receiver.slot is Slot.NONE:
+        """Send a chunk outside the streams. A far neighbour takes no slot."""
+        if receiver.slot is Slot.NONE and not receiver.is_far:
             receiver.slot = self.slots.take()
+            self._receivers[receiver.id] = receiver
         receiver.sending[index] = now
-        self._receivers[receiver.id] = receiver
         self.actions.append(SendChunk(receiver.id, self.key, index, role))
 
     def end_send(self, receiver: Neighbour, index: int, now: float, done: bool) -> None:
