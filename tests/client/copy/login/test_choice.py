@@ -79,3 +79,11 @@ def test_slow_first_probes_on_a_fast_link_start_no_node():
         assert choice.needs_node(8 * MIB) is None
         choice.on_probed(seconds)
     assert choice.needs_node(8 * MIB) is False
+
+
+def test_the_burst_of_a_shaped_link_is_not_taken_for_its_rate():
+    choice, burst_bytes, size_bytes = Choice(6, None, prefers_nodes=False), 256 << 10, 40 << 20
+    choice.on_need("a", size_bytes)
+    while (needs_node := choice.needs_node(size_bytes)) is None:
+        choice.on_probed(0.001 + max(0, choice.probe_bytes - burst_bytes) / 12.5e6)
+    assert needs_node

@@ -10,9 +10,10 @@ import re
 import secrets
 import shlex
 import sys
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import MAGIC_NUMBER
 from typing import Any, Final, TypeVar
@@ -41,6 +42,10 @@ seconds."""
 
 SLOW_RATIO, SLOW_S = 2.0, 1.0
 """A host is slow if it takes this many times as long for a part as the quickest, and this long."""
+
+PADDING_BYTES, PADDING_S, PASSED_MAX = 256 << 10, 0.2, 3
+"""All hosts wait for the first one. If its login needs this long for this much padding, it lets
+another go first. After this many, the link of this machine is probably the slow one."""
 
 SPARE_BYTES: Final = 8 << 20
 """Disk space that the bundle leaves for the temporary files of strew."""
@@ -92,20 +97,43 @@ class _Seats:
         self._free: asyncio.Queue[_Holder | None] = asyncio.Queue()
         self._count = 0
         self._quickest_s = math.inf
+        self._waiting = self._passed = 0
         self._add(None)
 
     def _add(self, seat: _Holder | None) -> None:
         self._count += 1
         self._free.put_nowait(seat)
 
-    def offer(self, holder: _Holder) -> None:
-        for _ in range(FANOUT):
+    def offer(self, holder: _Holder, copied_s: float) -> None:
+        """Add a holder, unless its own copy has shown that it is slow."""
+        for _ in range(FANOUT if copied_s <= self._slow_s else 0):
             self._add(holder)
 
-    async def take(self) -> _Holder | None:
-        """Wait for a seat. It must be given back or dropped."""
-        while (seat := await self._free.get()) is not None and seat.session.has_ended:
-            self.drop()
+    @property
+    def _slow_s(self) -> float:
+        return max(SLOW_S, SLOW_RATIO * self._quickest_s)
+
+    async def take(self, is_slow: Callable[[], Awaitable[bool]]) -> _Holder | None:
+        """Wait for a seat. It must be given back or dropped. `is_slow` times the host's login."""
+        while (seat := await self._next()) is None and self._passed < PASSED_MAX:
+            try:
+                if not (await is_slow() and self._waiting):
+                    break
+            except BaseException:
+                self.drop()
+                raise
+            self._passed += 1
+            self._free.put_nowait(None)
+            await asyncio.sleep(0)  # the next host takes it
+        return seat
+
+    async def _next(self) -> _Holder | None:
+        self._waiting += 1
+        try:
+            while (seat := await self._free.get()) is not None and seat.session.has_ended:
+                self.drop()
+        finally:
+            self._waiting -= 1
         return seat
 
     async def time(self, seat: _Holder | None, copy: Awaitable[bool]) -> bool:
@@ -115,8 +143,7 @@ class _Seats:
         began_s = loop.time()
         with ExitStack() as stack:
             if seat is not None and self._quickest_s < math.inf:
-                slow_s = max(SLOW_S, SLOW_RATIO * self._quickest_s)
-                stack.callback(loop.call_later(slow_s, self._add, seat).cancel)
+                stack.callback(loop.call_later(self._slow_s, self._add, seat).cancel)
             if is_copied := await copy:
                 self._quickest_s = min(self._quickest_s, loop.time() - began_s)
         return is_copied
@@ -161,16 +188,19 @@ class Bringing:
         self._needed_bytes += sum(len(part.archive) for part in parts)
         disk_bytes = SPARE_BYTES + sum(part.disk_bytes for part in parts)
         seeded: list[_Seats] = []
+        now, copied_s = asyncio.get_running_loop().time, dict[str, float]()
         try:
             for part in parts:
                 seats = self._seats[part.name]
-                if (seat := await seats.take()) is None:
+                if (seat := await seats.take(partial(self._is_slow, session))) is None:
                     seeded.append(seats)  # the others wait until this host serves it
                 is_missed = False
                 try:
                     if part is parts[0]:  # late, so that a host has no folder while it waits
                         await _settle(session, disk_bytes)
+                    began_s = now()
                     is_missed = not await seats.time(seat, self._copy(host, session, part, seat))
+                    copied_s[part.name] = 0.0 if is_missed else now() - began_s
                 finally:
                     if is_missed:
                         seats.drop()
@@ -182,7 +212,8 @@ class Bringing:
             addresses = serving.addresses[:ADDRESSES_MAX]
             addresses = [each for each in addresses if re.fullmatch(r"[\w:][\w:.-]*", each)]
             for part in parts if serving.ports else ():
-                self._seats[part.name].offer(_Holder(session, addresses, serving.ports[:2]))
+                holder = _Holder(session, addresses, serving.ports[:2])
+                self._seats[part.name].offer(holder, copied_s[part.name])
         finally:
             for seats in seeded:
                 seats.drop()
@@ -212,19 +243,35 @@ class Bringing:
             return False
         return True
 
+    async def _is_slow(self, session: Session) -> bool:
+        """Whether a login is slow, if other hosts may have to wait for it."""
+        if self._begun == 1:
+            return False
+        await _call(session, "skip", PADDING_BYTES)
+        began_s = asyncio.get_running_loop().time()
+        await self._write(session, secrets.token_bytes(PADDING_BYTES), is_counted=False)
+        return asyncio.get_running_loop().time() - began_s > PADDING_S
+
     async def _send(self, host: str, session: Session, part: Part) -> None:
         """Send a part through the host's own login."""
         await _call(session, "take", part.name, part.sha256, len(part.archive))
+        await self._write(session, part.archive, is_counted=True)
+        if part.name in self._sent:
+            self._alone[host] = None
+        self._sent.add(part.name)
+
+    async def _write(self, session: Session, data: bytes, *, is_counted: bool) -> None:
+        """Send what a function of the script waits for, and await its answer."""
         try:
-            for start in range(0, len(part.archive), PIECE_BYTES):
-                piece = part.archive[start : start + PIECE_BYTES]
+            for start in range(0, len(data), PIECE_BYTES):
+                piece = data[start : start + PIECE_BYTES]
                 if bytes_per_s := rate_now(self._rate):
                     async with self._sending:
                         await asyncio.sleep(len(piece) / bytes_per_s)
                 async with asyncio.timeout(SILENT_S):
                     await session.write(piece)
-                self._sent_bytes += len(piece)
-                self._arrived_bytes += len(piece)
+                self._sent_bytes += len(piece) * is_counted
+                self._arrived_bytes += len(piece) * is_counted
         except TimeoutError:
             raise UnavailableError(
                 f"it has taken no data for {SILENT_S:.0f} s", hint="check that the host is up"
@@ -232,9 +279,6 @@ class Bringing:
         except UnavailableError:
             pass  # its last event tells why
         await _answer(session)
-        if part.name in self._sent:
-            self._alone[host] = None
-        self._sent.add(part.name)
 
     def show(self, progress: TransferListener) -> None:
         """Show a row for the bundle, once a host needs it."""

@@ -89,6 +89,13 @@ take() {
   unpack "$1"
 }
 
+# skip BYTES: padding, by which the sender times the login.
+skip() {
+  say waiting
+  head -c "$1" >/dev/null || give_up disk
+  say skipped
+}
+
 # read_port ADDRESS PORT PART
 read_port() {
   if has bash && has timeout; then

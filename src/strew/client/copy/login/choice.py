@@ -24,6 +24,9 @@ SLOWEST_BYTES_PER_S, FASTEST_BYTES_PER_S = 100e3, 200e6
 PROBE_BYTES_MIN, PROBE_BYTES_MAX = 16 << 10, 2 << 20
 """Each probe is twice as long as the one before, within these bounds."""
 
+BURST_S: Final = PROBE_BYTES_MAX / FASTEST_BYTES_PER_S
+"""A probe counts with at least this time. A shaped link lets a short burst pass at any rate."""
+
 PROBES_S: Final = 1.0
 """After a share of this time, nodes must promise the inverse multiple of their start in addition,
 and logins may cost that share more. A busy processor makes short probes seem slow."""
@@ -66,7 +69,9 @@ class Choice:
 
     def on_probed(self, seconds: float) -> None:
         """Note how long a probe of `probe_bytes` has taken."""
-        self._best_bytes_per_s = max(self._best_bytes_per_s, self.probe_bytes / max(seconds, 1e-6))
+        self._best_bytes_per_s = max(
+            self._best_bytes_per_s, self.probe_bytes / max(seconds, BURST_S)
+        )
         self._probed_s += seconds
         self._quickest_s = min(self._quickest_s, seconds)
         self._is_filled = seconds > FILLED_RATIO * self._quickest_s
