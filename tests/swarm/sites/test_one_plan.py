@@ -155,6 +155,16 @@ def test_a_new_gateway_does_not_request_what_the_ended_streams_may_still_bring()
     assert containing(board.wait(2 * DRAINED_S), "p: Request")
 
 
+@pytest.mark.parametrize(("near_s", "gateway"), [(0.5, "m"), (0.02, "q")])
+def test_in_a_site_of_two_a_gateway_is_compared_with_the_former_far_parent(near_s, gateway):
+    board, _ = entry()
+    stream(board, range(0, 60, 2), 0.03, 0.0)
+    board.receives("q", Gateway(KEY, 5, False, "q"))
+    stream(board, range(1, 21, 2), 0.0, near_s)
+    board.play(Tick())
+    assert gateway_of(board) == gateway
+
+
 def test_a_link_that_only_seems_far_does_not_end_the_plan_of_the_origins_own_site():
     board, _ = entry()
     board.receives("q", Gateway(KEY, 1, True, "origin"))

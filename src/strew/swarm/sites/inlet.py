@@ -92,6 +92,7 @@ class InletWatch:
         senders = [n for n in state.neighbours.values() if n.received_pace > 0.0]
         gateway = [n for n in senders if n.origin and not n.publishes]
         others = [n for n in senders if not n.origin]
+        others = others or [n for n in state.far.values() if n.received_pace > 0.0]
         if state.far and self._are_slow(gateway, others):
             self._election.replace_slow(now)
         self._judge_site(now, is_lagging=False)
