@@ -116,7 +116,7 @@ def test_the_node_of_a_copy_imports_only_what_receiving_needs(tmp_path: Path) ->
     )
     authorities, _, *modules = done.stdout.splitlines()[-1].split()
     unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.share", "tomllib"}
-    unneeded |= {"strew.tracker.service", "strew.api.server.openapi"}
+    unneeded |= {"strew.tracker.service", "strew.api.server.openapi", "prometheus_client"}
     unneeded |= {f"strew.discovery.{name}" for name in ("dht.dht", "announce.records")}
     assert authorities == "0" and "strew.agent.process" in modules
     assert not (unneeded | SERVER) & set(modules)

@@ -10,7 +10,8 @@ import pytest
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from strew.api.server.gate import Gate, RequestMetrics
+from strew.api.server.gate import Gate
+from strew.api.server.request_metrics import RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
 from tests.support.keyrings import keyring_of
 

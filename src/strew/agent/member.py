@@ -21,6 +21,7 @@ from strew.agent.fleet.mismatches import MismatchSearch
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.images import patterns_of
 from strew.agent.observe.lifetimes import Lifetimes
+from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.origin import OriginProcess, OriginStorage
 from strew.agent.parts import Core, Network
 from strew.agent.process import Membership, OnTransfer
@@ -77,7 +78,7 @@ def member_core(
 ) -> Core:
     """Build the core of a process from its data folder. Raises DiskError."""
     folder = settings.data_folder
-    return Core(settings, store, protection, peer_id_in(folder), folder, names)
+    return Core(settings, store, protection, AgentMetrics(), peer_id_in(folder), folder, names)
 
 
 def member_certificate(

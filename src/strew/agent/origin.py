@@ -22,8 +22,9 @@ from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.install.images import Prefetches, patterns_of
 from strew.agent.install.installer import Installer
 from strew.agent.install.name_events import NameEvents
+from strew.agent.metered import MeteredProcess
 from strew.agent.parts import Core, Network, Storage
-from strew.agent.process import ActionHandlers, OnTransfer, Process
+from strew.agent.process import ActionHandlers, OnTransfer
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import FollowersOf, Notices, no_followers
 from strew.agent.requests.transfers import TransferRequests
@@ -103,7 +104,7 @@ class FleetService(NamedTuple):
     running: Callable[[], AbstractAsyncContextManager[None]]
 
 
-class OriginProcess(Process):
+class OriginProcess(MeteredProcess):
     """A process that also acts on names. Its role chooses what answers for the fleet."""
 
     def __init__(

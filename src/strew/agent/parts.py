@@ -29,7 +29,7 @@ from strew.agent.install.installer import Installer, NoInstaller
 from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
 from strew.agent.links.watch import LinkWatch
-from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.counts import Counts
 from strew.agent.observe.own_certificate import OwnCertificate
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.packs.packs import Packs
@@ -53,6 +53,7 @@ from strew.store.values import StoredArtifact
 
 if TYPE_CHECKING:
     from strew.agent.fleet.known_tokens import KnownTokens
+    from strew.agent.observe.metrics import AgentMetrics
 
 TELL_WITHIN_S = 2.0
 """After a change of its certificate, a node announces within this time."""
@@ -63,7 +64,8 @@ class Core:
 
     The process has the id of its hand-made certificate, else `peer`, else a random one. Its parts
     save what the next start needs in `folder`. `names` makes its view of the published names.
-    `settings` are those of the start: a reload does not change them.
+    `settings` are those of the start: a reload does not change them. Without `metrics` it serves
+    none.
     """
 
     def __init__(
@@ -71,6 +73,7 @@ class Core:
         settings: Settings,
         store: DiskStore,
         protection: Protection,
+        metrics: AgentMetrics | None,
         peer: PeerId | None = None,
         folder: Path | None = None,
         names: Callable[[Driver], KnownNames] = KnownNames,
@@ -82,8 +85,8 @@ class Core:
             peer = protection.hand_made.certified.peer_id()
         self.peer = peer or PeerId(secrets.token_hex(16))
         self.clients = Clients(protection.for_clients)
-        self.metrics = AgentMetrics()
-        self.trusting.on_refusal = self.metrics.name_refused
+        self.metrics, self.counts = metrics, metrics or Counts()
+        self.trusting.on_refusal = self.counts.name_refused
         self.driver = Driver(asyncio.get_running_loop())
         self.names = names(self.driver)
         self.swarms = Swarms(self.driver)
@@ -95,7 +98,7 @@ class Core:
             self.driver,
             self.protection.key if self.folder is None else None,
             self.clients,
-            self.metrics,
+            self.counts,
             seeds,
             dht_open=self.settings.dht_open,
             prefers_ipv4=prefers_ipv4,
@@ -174,7 +177,7 @@ class Network:
             core.swarms,
             core.artifacts,
             storage.repairs,
-            core.metrics,
+            core.counts,
             buckets,
             core.protection.keyring,
             payload_threads=threads_for(settings.payload_threads),
@@ -235,7 +238,7 @@ class Network:
         self.certificate = OwnCertificate(settings, self.keeper)
         self.machine: ThisMachine = ThisMachine(
             settings,
-            core.metrics.image_pulls,
+            core.metrics.image_pulls if core.metrics is not None else None,
             core.trusting.trust,
             self.reach,
             self.certificate,

@@ -8,7 +8,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
 
@@ -17,7 +17,6 @@ from strew.agent.artifacts.downloads.reports import Reports
 from strew.agent.artifacts.downloads.steps import Steps
 from strew.agent.artifacts.downloads.twins import Twins
 from strew.agent.artifacts.running.transfer import Transfer
-from strew.agent.observe.metrics import Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.tracing import tracing_of
 from strew.agent.packs.answers import PackedAnswers
@@ -28,7 +27,7 @@ from strew.api.formats.values import STARTING
 from strew.api.handlers.files import FileHandlers
 from strew.api.handlers.manifests import ManifestHandlers
 from strew.api.handlers.peers import PeerHandlers
-from strew.api.server.gate import Gate, Guard, Handler, NamesView, RequestMetrics
+from strew.api.server.gate import Gate, Guard, Handler, NamesView
 from strew.api.server.loop_turns import LoopTurns
 from strew.api.server.server import HealthHandlers, application, serving
 from strew.discovery.announce.announcer import SendAnnounce
@@ -43,6 +42,9 @@ from strew.protocol.messages import Dial, Invited, Leaving, Voided
 from strew.protocol.publication import Admits
 from strew.security.access.tokens import Tokens
 from strew.tasks import in_thread, uninterrupted
+
+if TYPE_CHECKING:
+    from strew.api.server.request_metrics import RequestMetrics
 
 PORT_TRIES = 16
 """Tries to find a port that is free for both TCP and UDP."""
@@ -78,7 +80,7 @@ class Process:
         self.settings, self.store = core.settings, core.store
         self.trusting, self.protection = core.trusting, core.protection
         self.hand_made = core.protection.hand_made
-        self.clients, self.metrics, self.names = core.clients, core.metrics, core.names
+        self.clients, self.counts, self.names = core.clients, core.counts, core.names
         self.driver, self.swarms, self.artifacts = core.driver, core.swarms, core.artifacts
         self.tell, self.now, self.spawn = core.driver.tell, core.driver.now, core.driver.spawn
         self.space, self.repairs, self.streams = storage.space, storage.repairs, storage.streams
@@ -99,18 +101,6 @@ class Process:
             self.fallbacks,
             self.trackers,
         )
-        self.readings = Readings(
-            self.settings,
-            self.driver,
-            self.store,
-            self.artifacts.transfers,
-            self.sampler,
-            self.buckets,
-            self.port,
-            self.gossiping.port if self.gossiping is not None else None,
-            storage.installer.not_begun,
-        )
-        self.metrics.watch(self.readings, self.readings.refresh)
         self._connect_transfers(on_transfer)
         self.seeds: tuple[tuple[str, int], ...] | None = None
         """The resolved addresses at which gossip begins, once the process listens."""
@@ -129,7 +119,7 @@ class Process:
             trackers=self.trackers,
             trusting=self.trusting,
             sampler=self.sampler,
-            metrics=self.metrics,
+            metrics=self.counts,
             tracing=self.tracing,
             on_transfer=on_transfer,
             internal=storage.internal,
@@ -174,10 +164,15 @@ class Process:
         readers: Callable[[], Tokens] | None = None,
     ) -> Gate:
         """Build the gate of the HTTP API. It also accepts the read tokens of `readers`."""
-        metrics = RequestMetrics(self.metrics.registry)
-        gate = Gate(self.protection.keyring, metrics, guard, readers, fleet)
+        gate = Gate(self.protection.keyring, self._request_metrics(), guard, readers, fleet)
         self._attach_gate(gate)
         return gate
+
+    def _request_metrics(self) -> RequestMetrics | None:
+        return None
+
+    def _health_handlers(self) -> HealthHandlers:
+        return HealthHandlers(None, self._why_not_ready)
 
     def _attach_gate(self, gate: Gate) -> None:
         """Tell a gate of notices and ended credentials, and have links keep to its scopes."""
@@ -188,11 +183,11 @@ class Process:
 
     def _peer_handlers(self, gate: Gate) -> dict[str, Handler]:
         """Build the handlers that every process has."""
-        reading, uplink, metrics = self.artifacts.readers.reading, self.buckets.up, self.metrics
+        reading, uplink = self.artifacts.readers.reading, self.buckets.up
         records = PackedAnswers(self._network.links.record_maker, uplink).records
         files = FileHandlers(self.store, uplink, self.streams.arrival, reading, records)
         return {
-            **HealthHandlers(metrics.registry, self._why_not_ready, metrics.refreshes).handlers(),
+            **self._health_handlers().handlers(),
             **PeerHandlers(self._peer_requests, gate).handlers(),
             **files.handlers(),
         }
@@ -310,7 +305,6 @@ class Process:
         """Start what runs as long as the process does."""
         keep = self.driver.keep
         keep("rates", self.rates.run)
-        keep("event loop", partial(watch_event_loop, self.metrics.lagged))
         self.trackers.start()
         if self.trackers.names:
             keep("telemetry", self._reporter.keep)

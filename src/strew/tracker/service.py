@@ -28,8 +28,9 @@ from strew.api.handlers.history import HistoryHandlers
 from strew.api.handlers.names import NameHandlers, OnChange, require_final
 from strew.api.handlers.progress import ProgressHandlers
 from strew.api.server.events import READERS, EventFeed, ReadersChanged
-from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
+from strew.api.server.gate import Gate, Guard, Handler
 from strew.api.server.loop_turns import LongWorkQueue, LoopTurns, rare_full_collections
+from strew.api.server.request_metrics import RequestMetrics
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address

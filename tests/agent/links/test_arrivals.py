@@ -110,7 +110,7 @@ class Parts:
         )
         metrics: Any = SimpleNamespace(
             chunk_received=lambda source, size, saved: self.counted.append(source),
-            verify_failures=SimpleNamespace(inc=lambda: None),
+            chunk_refused=lambda: None,
         )
         thread: Any = SimpleNamespace(submit=self._run)
         self.key = swarm_key_of(self.manifest.id)

@@ -164,7 +164,7 @@ async def test_a_machine_whose_old_version_differs_ends_with_the_right_bytes(
     await fleet.push(OLD, 1)
     edit(fleet.file_of(node))
     assert (await fleet.push(NEW, 2))[0] < 0.55
-    assert node.metrics.verify_failures._value.get() == 0
+    assert node.counts.refused_chunks == 0
 
 
 @pytest.mark.slow

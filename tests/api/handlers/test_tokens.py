@@ -23,7 +23,8 @@ from strew.api.client.negotiating import Negotiator, Unverified
 from strew.api.handlers.joining import JOINS_PER_MINUTE, JoinHandlers
 from strew.api.handlers.tokens import TokenHandlers
 from strew.api.server import gate
-from strew.api.server.gate import Gate, Guard, RequestMetrics
+from strew.api.server.gate import Gate, Guard
+from strew.api.server.request_metrics import RequestMetrics
 from strew.content.reference import Address
 from strew.errors import DeniedError, NotFoundError, UnavailableError, UsageError
 from strew.security.access.joining import (

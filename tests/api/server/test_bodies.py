@@ -14,7 +14,8 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server import gate
 from strew.api.server.bodies import SMALL_BYTES, MemoryBudget, body_of
-from strew.api.server.gate import Gate, RequestMetrics
+from strew.api.server.gate import Gate
+from strew.api.server.request_metrics import RequestMetrics
 from strew.content.reference import Address
 from strew.protocol_number import HEADER, OWN
 from tests.tracker.served import listening, session_of, tracker_keyring

@@ -11,7 +11,8 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.server import bodies as bodies_module
 from strew.api.server import gate
-from strew.api.server.gate import Gate, Guard, RequestMetrics, host_rule
+from strew.api.server.gate import Gate, Guard, host_rule
+from strew.api.server.request_metrics import RequestMetrics
 from strew.discovery.announce.rate_limit import ANNOUNCE_BURST, TRACKER_SLACK
 from strew.errors import UnavailableError
 from strew.security.vault import Vault

@@ -223,6 +223,7 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
                 elif isinstance(node, ast.ImportFrom):
                     imported.add(str(node.module).partition(".")[0])
     optional = {"cyclopts", "rich", "opentelemetry", "psycopg", "backports", "compression"}
+    optional.add("prometheus_client")  # a host serves no metrics
     assert imported - sys.stdlib_module_names - optional <= tops
     assert not tops & {
         "cyclopts",

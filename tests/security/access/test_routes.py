@@ -15,7 +15,8 @@ from aiohttp.compression_utils import ZLibDecompressor
 from prometheus_client import CollectorRegistry
 
 from strew.api.server import gate
-from strew.api.server.gate import Gate, Guard, RequestMetrics
+from strew.api.server.gate import Gate, Guard
+from strew.api.server.request_metrics import RequestMetrics
 from strew.security import vault as vaults
 from strew.security.access.links import BY_TOKEN, SESSION, make_link
 from strew.security.access.routes import (

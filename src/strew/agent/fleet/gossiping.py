@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.udp_check import UdpCheck
-from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.counts import Counts
 from strew.api.client.client import Clients
 from strew.api.server.gate import Handler
 from strew.content.reference import Address
@@ -133,7 +133,7 @@ class Gossiping:
         driver: Driver,
         key: FleetKey | None,
         clients: Clients,
-        metrics: AgentMetrics,
+        metrics: Counts,
         seeds: Sequence[Address],
         *,
         dht_open: bool,
@@ -269,7 +269,7 @@ class Gossiping:
         self._udp_check.on_datagram()
         if not isinstance(event.message, krpc.Krpc):
             kind = type(event.message).__name__.lower()
-            self._metrics.gossip_messages.labels(kind).inc()
+            self._metrics.gossip_received(kind)
         self._driver.tell(event)
 
     async def respond(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:

@@ -12,7 +12,7 @@ from typing import Any
 from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
-from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.counts import Counts
 from strew.agent.observe.sampling import Sampler
 from strew.agent.packs.receiving import UnfitRecordError, Unpacking
 from strew.content.bitfield import bits_of_run
@@ -147,7 +147,7 @@ class Arrivals:
         thread: StoreThread,
         manifests: Mapping[int, Manifest],
         sampler: Sampler,
-        metrics: AgentMetrics,
+        metrics: Counts,
         unpacking: Unpacking,
         on_disk_error: Callable[[ArtifactId, DiskError], None],
         on_stored: Callable[[ArtifactId], None] = lambda artifact: None,
@@ -492,7 +492,7 @@ class Arrivals:
             _log.debug("record refused", peer=peer, index=arrival.index, reason=str(error))
             self._aborted(peer, arrival)
         elif isinstance(error, IntegrityError):
-            self._metrics.verify_failures.inc()
+            self._metrics.chunk_refused()
             self._sampler.bad_chunk(arrival.artifact)
             _log.warning("chunk refused", peer=peer, index=arrival.index, reason=str(error))
             self._aborted(peer, arrival, but=arrival.index)

@@ -20,7 +20,7 @@ from strew.agent.links.manifests import LinkManifests
 from strew.agent.links.shortcuts import Shortcuts
 from strew.agent.links.storing import StoreThread
 from strew.agent.links.zone_check import ZoneCheck
-from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.counts import Counts
 from strew.agent.observe.sampling import Sampler
 from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.packs import Packs
@@ -88,7 +88,7 @@ class Links:
         swarms: Swarms,
         artifacts: Artifacts,
         repairs: Repairs,
-        metrics: AgentMetrics,
+        metrics: Counts,
         buckets: RateBuckets,
         keyring: Keyring,
         *,
@@ -298,7 +298,7 @@ class Links:
             for index in bad:
                 if not is_edited:
                     _log.warning("stored chunk is damaged", artifact=manifest.id, index=index)
-                    self._metrics.verify_failures.inc()
+                    self._metrics.chunk_refused()
                 self._driver.tell(ChunkRotten(swarm, index))
             if bad:
                 self._repairs.verify(manifest)
@@ -398,7 +398,7 @@ class Links:
             if manifest is not None:
                 self._recheck_missing(manifest, header)
             return
-        self._metrics.sent_bytes.inc(header.total)
+        self._metrics.chunk_sent(header.total)
         saved_bytes = 0
         if manifest is not None and header.form & Form.RECORD:
             saved_bytes = manifest.wire_length(header.chunk) - header.total

@@ -24,13 +24,13 @@ from prometheus_client.registry import Collector
 from strew import __version__
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.observe.counts import Counts
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
 from strew.errors import StrewError
 from strew.lifecycle.messages import Outcome
-from strew.logs import Logger
 from strew.net.encryption.datagram_cipher import DatagramFault
 from strew.net.ports.datagram import DatagramPort
 from strew.net.ports.port import Port
@@ -58,10 +58,8 @@ DISK_MAX_S = 2.0
 
 Refresh = Callable[[], Coroutine[Any, Any, None]]
 
-_log = Logger(__name__)
 
-
-class AgentMetrics:
+class AgentMetrics(Counts):
     """The Prometheus metrics of an agent, in a registry of its own. Labels never contain the
     ids or addresses of machines."""
 
@@ -76,7 +74,7 @@ class AgentMetrics:
             registry=registry,
         )
         self._received = {source: received_bytes.labels(source.name.lower()) for source in SOURCES}
-        self.sent_bytes = Counter(
+        self._sent_bytes = Counter(
             "strew_chunk_bytes_sent", "Bytes of chunks as they left on links", registry=registry
         )
         self._saved_bytes = Counter(
@@ -90,7 +88,7 @@ class AgentMetrics:
             registry=registry,
         )
         self.image_pulls = ImagePulls(registry)
-        self.verify_failures = Counter(
+        self._verify_failures = Counter(
             "strew_chunk_verify_failures",
             "Chunks with a wrong digest, received or on disk",
             registry=registry,
@@ -122,14 +120,14 @@ class AgentMetrics:
             "Installed names whose last hook failed",
             registry=registry,
         )
-        self.gossip_messages = Counter(
+        self._gossip_messages = Counter(
             "strew_gossip_messages",
             "Gossip messages received, by type",
             ["type"],
             registry=registry,
         )
         for message in get_args(Message):
-            self.gossip_messages.labels(message.__name__.lower())
+            self._gossip_messages.labels(message.__name__.lower())
         lag = Histogram(
             "strew_event_loop_lag_seconds",
             "Delay of the event loop, measured every 2 s",
@@ -159,7 +157,6 @@ class AgentMetrics:
         self._ended = {result: ended.labels(result) for result in get_args(Outcome)}
 
     def chunk_received(self, source: ChunkSource, length_bytes: int, saved_bytes: int) -> None:
-        """Count one stored chunk, which took `length_bytes` on its link."""
         self._received[source].inc(length_bytes)
         if saved_bytes:
             self._saved_bytes.inc(saved_bytes)
@@ -171,26 +168,21 @@ class AgentMetrics:
         missing.set_function(tracker.observer.nodes_missing)
         self.watch(tracker.metrics)
 
-    @property
-    def refused_chunks(self) -> int:
-        """Chunks whose digest did not match, so far."""
-        return int(next(iter(self.verify_failures.collect())).samples[0].value)
+    def chunk_refused(self) -> None:
+        super().chunk_refused()
+        self._verify_failures.inc()
+
+    def chunk_sent(self, length_bytes: int) -> None:
+        self._sent_bytes.inc(length_bytes)
+
+    def gossip_received(self, kind: str) -> None:
+        self._gossip_messages.labels(kind).inc()
 
     def ban_begins(self, banned: Banned) -> None:
-        """Count and log a peer that was banned."""
+        super().ban_begins(banned)
         self._bans.labels(banned.ban.value).inc()
-        _log.warning(
-            "peer banned",
-            host=banned.host,
-            peer=banned.peer,
-            ban=banned.ban.value,
-            reason=banned.reason,
-            for_s=round(banned.for_s),
-        )
 
     def name_refused(self, kind: str) -> None:
-        """Count a publication that was refused; `kind` is that of
-        strew.security.trust.policy.Refusal."""
         self._refused_names.labels(kind).inc()
 
     def hook_ended(self, result: str) -> None:
@@ -198,7 +190,6 @@ class AgentMetrics:
         self._hooks_ended.labels(result).inc()
 
     def transfer_ended(self, transfer: Transfer) -> None:
-        """Count a fetch that ended."""
         assert transfer.outcome is not None
         self._ended[transfer.outcome].inc()
         if transfer.outcome == "done" and transfer.ended_s is not None:

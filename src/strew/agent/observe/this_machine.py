@@ -6,19 +6,21 @@ import asyncio
 import os
 import re
 import socket
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from strew import __version__
 from strew.agent.fleet.reach import Reach
-from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.own_certificate import OwnCertificate
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
 from strew.protocol.publication import reason_text
 from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
+
+if TYPE_CHECKING:
+    from strew.agent.observe.image_pulls import ImagePulls
 
 _ODD: Final = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
 
@@ -30,7 +32,7 @@ class ThisMachine:
     def __init__(
         self,
         settings: Settings,
-        image_pulls: ImagePulls,
+        image_pulls: ImagePulls | None,
         trust: Trust,
         reach: Reach,
         certificate: OwnCertificate,

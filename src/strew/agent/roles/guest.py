@@ -6,6 +6,8 @@ from contextlib import asynccontextmanager
 from cryptography import x509
 from msgspec import structs
 
+from strew.agent.metered import MeteredProcess
+from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership, Process
 from strew.api.server.gate import Guard
@@ -37,7 +39,7 @@ async def open_guest(
         assert keyring.files is not None
         peer = certified_by(x509.load_pem_x509_certificate(keyring.files.chain)).command_id()
     protection = Protection(keyring, trust_nobody(), hand_made=hand_made, key=shared)
-    core = Core(settings, store, protection, peer)
+    core = Core(settings, store, protection, AgentMetrics(), peer)
     storage = Storage(core)
     network = Network(
         core,
@@ -46,7 +48,7 @@ async def open_guest(
         trackers,
         lambda issuers: hand_made and hand_made.renewed_by(issuers.certificate),
     )
-    process = Process(core, storage, network)
+    process = MeteredProcess(core, storage, network)
     async with process.listening(process.peer_application(Guard())):
         await process.join(Membership(core.trusting.admits, is_member=False))
         yield process

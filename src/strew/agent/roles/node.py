@@ -73,6 +73,7 @@ class NodeStorage(OriginStorage):
 
     def __init__(self, core: Core) -> None:
         settings, names = core.settings, core.names
+        assert core.metrics is not None
         hooks = Hooks(settings, core.driver, core.metrics, core.store.notes)
         if settings.follow:
             core.driver.tell(DeploymentChanged(hooks.deployment))

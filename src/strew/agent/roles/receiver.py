@@ -23,7 +23,7 @@ async def open_receiver(
     seeds: tuple[Address, ...],
 ) -> AsyncIterator[Process]:
     """Run a member of a ticket's fleet, which it joins at `seeds`."""
-    core = ticket_core(settings, store, keyring)
+    core = ticket_core(settings, store, keyring, metrics=None)
     storage = Storage(core)
     process = Process(core, storage, ticket_network(core, storage, confinement, seeds))
     async with process.listening(process.peer_application(Guard(confinement=confinement))):

@@ -6,6 +6,7 @@ from types import MappingProxyType
 
 from strew.agent.artifacts.retention.versions import Versions
 from strew.agent.install.installer import NoInstaller
+from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.origin import OriginProcess, OriginStorage
 from strew.agent.roles.ticket import ticket_core, ticket_membership, ticket_network
 from strew.api.server.gate import Guard, Handler
@@ -25,7 +26,7 @@ async def open_sharer(
 ) -> AsyncIterator[OriginProcess]:
     """Run the origin of a ticket's artifact. It saves nothing, and takes a push only until it is
     confined. `pages` are the handlers of mirrors."""
-    core = ticket_core(settings, store, keyring)
+    core = ticket_core(settings, store, keyring, AgentMetrics())
     storage = OriginStorage(core, Versions(None, None, None), NoInstaller(core.driver))
     network = ticket_network(core, storage, confinement)
     process = OriginProcess(core, storage, network, Guard(confinement=confinement))

@@ -1,5 +1,9 @@
 """The parts that the sharer and the receivers of a ticket have in common."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from strew import clocks
 from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import Membership
@@ -13,13 +17,18 @@ from strew.security.members.trusting import trusting_of
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 
+if TYPE_CHECKING:
+    from strew.agent.observe.metrics import AgentMetrics
 
-def ticket_core(settings: Settings, store: DiskStore, keyring: Keyring) -> Core:
+
+def ticket_core(
+    settings: Settings, store: DiskStore, keyring: Keyring, metrics: AgentMetrics | None
+) -> Core:
     """Build the core of a ticket's node. The fleet key of the settings is that of the ticket."""
     assert settings.fleet_key is not None
     assert keyring.holder is not None
     protection = Protection(keyring, trusting_of(settings), key=FleetKey.parse(settings.fleet_key))
-    return Core(settings, store, protection, keyring.holder.peer_id())
+    return Core(settings, store, protection, metrics, keyring.holder.peer_id())
 
 
 def ticket_network(

@@ -9,6 +9,8 @@ scope, content type, confinement. A right credential is never refused for wrong 
 address: a rack behind one address stays in the fleet whatever one of its machines does.
 """
 
+from __future__ import annotations
+
 import asyncio
 import ipaddress
 import re
@@ -17,11 +19,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 from aiohttp import hdrs, web
-from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
@@ -69,6 +70,9 @@ from strew.security.certificates.keyring import Keyring
 from strew.security.credentials import Credentials
 from strew.security.fleet_key import Role, bearer_of
 from strew.security.vault import Vault
+
+if TYPE_CHECKING:
+    from strew.api.server.request_metrics import RequestMetrics
 
 MEMBER_PER_S = 2000.0
 MEMBER_BURST = 20_000
@@ -138,31 +142,6 @@ class Guard:
     confinement: Confinement | None = None
 
 
-class RequestMetrics:
-    """strew_tracker_requests_total and strew_tracker_request_seconds."""
-
-    def __init__(self, registry: CollectorRegistry) -> None:
-        self._requests = Counter(
-            "strew_tracker_requests",
-            "Requests answered, by operation and status",
-            ["op", "code"],
-            registry=registry,
-        )
-        self._seconds = Histogram(
-            "strew_tracker_request_seconds",
-            "Time from receiving a request's headers to the end of the response",
-            ["op"],
-            registry=registry,
-            buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.5),
-        )
-
-    def count(self, op: str, status: int, seconds: float | None) -> None:
-        """Count one answer."""
-        self._requests.labels(op, str(status)).inc()
-        if seconds is not None:
-            self._seconds.labels(op).observe(seconds)
-
-
 def host_rule(*names: str) -> HostRule:
     """Admit requests to an IP literal, to localhost, and to `names`.
 
@@ -204,12 +183,12 @@ class Gate:
     def __init__(
         self,
         keyring: Keyring,
-        metrics: RequestMetrics,
+        metrics: RequestMetrics | None,
         guard: Guard | None = None,
         readers: Callable[[], Tokens] | None = None,
         fleet: NamesView | None = None,
     ) -> None:
-        self._metrics = metrics
+        self._count = metrics.count if metrics is not None else lambda op, status, seconds: None
         self.guard = guard or Guard()
         self._credentials = Credentials(keyring, self.guard.vault, readers)
         self._members = Budgets(MEMBER_PER_S, MEMBER_BURST)
@@ -296,7 +275,7 @@ class Gate:
             started = clocks.monotonic_s()
             response = await self._answer(row, handler, request)
             seconds = None if row.held else clocks.monotonic_s() - started
-            self._metrics.count(row.op, response.status, seconds)
+            self._count(row.op, response.status, seconds)
             return response
 
         return handle
@@ -614,7 +593,7 @@ class Gate:
                 refusal = HttpRefusal(404, "not-found", f"no route {_shown(request.path)}")
         except HttpRefusal as misdirected:
             refusal = misdirected
-        self._metrics.count("unknown", refusal.status, None)
+        self._count("unknown", refusal.status, None)
         response = self._refuse(request, "unknown", refusal)
         if hdrs.ALLOW in error.headers:
             response.headers[hdrs.ALLOW] = error.headers[hdrs.ALLOW]

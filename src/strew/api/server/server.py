@@ -1,15 +1,16 @@
 """The HTTP server of a process: its routes, with health, metrics and the OpenAPI document."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
-from prometheus_client import CollectorRegistry, generate_latest
 
 from strew.api.formats.values import DATABASE
 from strew.api.server.events import EventFeed
@@ -21,6 +22,9 @@ from strew.protocol_number import HEADER, OWN
 from strew.security.access.routes import route_of
 from strew.tasks import together
 
+if TYPE_CHECKING:
+    from prometheus_client import CollectorRegistry
+
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """The format that every version of Prometheus reads."""
 
@@ -30,7 +34,7 @@ class HealthHandlers:
 
     def __init__(
         self,
-        registry: CollectorRegistry,
+        registry: CollectorRegistry | None,
         why_not_ready: Callable[[], str],
         refreshes: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
     ) -> None:
@@ -42,7 +46,8 @@ class HealthHandlers:
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers, by their `op` in strew.security.access.routes."""
-        return {"healthz": self._healthz, "readyz": self._readyz, "metrics": self._metrics}
+        metrics = {"metrics": self._metrics} if self._registry is not None else {}
+        return {"healthz": self._healthz, "readyz": self._readyz, **metrics}
 
     async def _healthz(self, _request: web.Request) -> web.Response:
         return web.Response(text="ok\n")
@@ -57,6 +62,9 @@ class HealthHandlers:
         return web.Response(text="ready\n")
 
     async def _metrics(self, _request: web.Request) -> web.Response:
+        from prometheus_client import generate_latest  # it was loaded with the registry
+
+        assert self._registry is not None
         await together(refresh() for refresh in self._refreshes)
         body = generate_latest(self._registry)
         return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})

@@ -175,10 +175,10 @@ class SwarmMethod(DownloadMethod["Process"], frozen=True, kw_only=True):
             elif has_hope:  # neighbours with damaged copies stay, and may never repair them
                 since_s = agent.now()
                 is_late = since_s - moved_s > self.intact_copy_within_s
-                if is_late and (refused := self._refused(agent.metrics.refused_chunks)):
+                if is_late and (refused := self._refused(agent.counts.refused_chunks)):
                     raise refused
             elif agent.now() - since_s > (self.idle_s or NO_PEER_S):
-                raise self._refused(agent.metrics.refused_chunks) or self._unreached()
+                raise self._refused(agent.counts.refused_chunks) or self._unreached()
             elif undialled and agent.now() - since_s > ALONE_S:
                 agent.tell(SourceNamed(transfer.artifact, undialled.pop()))
 

@@ -12,7 +12,7 @@ from strew.agent.artifacts.running.targets import FollowedFolder
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
-from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.counts import Counts
 from strew.agent.observe.sampling import Sampler
 from strew.agent.observe.tracing import Tracing
 from strew.content.bitfield import Bitfield
@@ -47,7 +47,7 @@ class Reports:
         trackers: Trackers,
         trusting: Trusting,
         sampler: Sampler,
-        metrics: AgentMetrics,
+        metrics: Counts,
         tracing: Tracing | None,
         on_transfer: Callable[[Transfer], None] | None,
         internal: Container[ArtifactId],
