@@ -188,7 +188,8 @@ class Dialler:
         if missing <= 0 and not self._lacks_planned(key, part):
             self.looking.discard(key)
             return [], []
-        awaits_mesh = self.keeps_mesh and not self.book.known.get(MESH)  # these dials stand in
+        # until there is a mesh, only the dials for a swarm connect a site
+        awaits_mesh = self.keeps_mesh and not self.book.known.get(MESH)
         if part is not None and not awaits_mesh and (part.relies_on_plan(now) or part.plans_alone):
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.joined))
         room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)

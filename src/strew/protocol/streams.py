@@ -77,7 +77,7 @@ class Unsubscribe(Wire, frozen=True, array_like=True, gc=False):
 
 
 class Backlog(Wire, frozen=True, array_like=True, gc=False):
-    """Your stream carries much less than I could send. A wider window may help."""
+    """The sender has many more chunks ready than its stream carries, so a wider window may help."""
 
 
 class Finding:

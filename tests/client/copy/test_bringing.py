@@ -75,6 +75,25 @@ async def test_a_slow_login_lets_another_host_be_the_first(monkeypatch, slow, ta
     assert "".join(name for name, shell in shells.items() if "take" in shell.calls) == takers
 
 
+async def test_hosts_serve_although_all_are_slower_than_the_first(monkeypatch):
+    """They are, if the first address of each holder does not answer."""
+    loop, clock = asyncio.get_running_loop(), [asyncio.get_running_loop().time()]
+    holders = set()
+
+    async def fetch(session, part, holder):
+        holders.add(holder.session)
+        clock.append(3.0)
+        return True
+
+    bundle = bringing.Bringing(None, 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: sum(clock))
+        patch.setattr(bringing, "_fetch", fetch)
+        for name in "abcdefgh":
+            await bundle.start(name, Shell())
+    assert len(holders) > 2
+
+
 async def test_a_host_that_is_slow_to_take_the_bundle_holds_up_no_other(monkeypatch):
     monkeypatch.setattr(bringing, "SLOW_S", 0.0)
     bundle, slow, next_one = bringing.Bringing(None, 0), Shell(hangs=True), Shell()

@@ -241,3 +241,4 @@ async def test_a_close_site_gets_the_window_of_a_stream_only_from_a_gateway(
             window.fit()
         offered = two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)
         assert (offered < WIDE_BYTES) == passes_on
+        assert window.stream.has_backlog == passes_on, "no sender reports one for requested chunks"

@@ -22,6 +22,7 @@ from strew.net.ports.port import Identity
 from strew.net.ports.web import WebConnection
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.messages import Offer
+from strew.protocol.streams import Backlog
 from strew.protocol_number import OWN, PROTOCOL, MismatchError
 from strew.security.certificates.keyring import Keyring
 from tests.net.ends import (
@@ -69,6 +70,15 @@ async def test_a_dial_ends_in_a_link_on_both_sides() -> None:
         "rack",
     )
     await exchange_messages(low, high)
+    await close(low, high)
+
+
+async def test_a_backlog_allows_a_trial_of_the_window() -> None:
+    low, high = await two_linked()
+    low.link.send(Backlog(SWARM))
+    await exchange_messages(low, high)
+    assert high.link.data._window.stream.has_backlog
+    assert not low.link.data._window.stream.has_backlog
     await close(low, high)
 
 

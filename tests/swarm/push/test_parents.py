@@ -157,3 +157,18 @@ def test_a_node_that_is_left_out_of_flowing_streams_asks_once_without_a_have(
     requests = containing(board.wait(SILENT_S / 2), "Request")
     assert requests == (["a: Request 20"] if (streamed, dismissing) == (20, "pq") else [])
     assert not containing(board.refuses("a", 20) + board.offers("a") + board.wait(1.0), "Request")
+
+
+@pytest.mark.parametrize(("zone", "is_requested"), [("b", True), ("a", False)])
+def test_the_rest_of_a_stream_is_requested_once_its_parent_in_another_zone_is_done(
+    zone: str, is_requested: bool
+) -> None:
+    board = Board(1000, zone="a")
+    for name in "qrstu":
+        board.joins(name, zone="a")
+    board.joins("p", zone=zone), board.joins("origin", zone="b", origin=True)
+    board.routes("p", 0), board.routes("q", 1)
+    board.streams("p", 0), board.streams("q", 1)
+    lines = board.has("p", *range(1000)) + board.wait(0.3)
+    lines += board.offers("origin") + board.offers("p")
+    assert bool(containing(lines, "Request")) == is_requested

@@ -222,6 +222,7 @@ class Window:
         wanted = None
         if senders is None or self._feeds_streams(1e-6 * min_rtt_us):
             now = self._buckets.down.clock()
+            self.stream.has_backlog |= senders is not None  # requested chunks are always ready
             self.stream.rtt_max_s = math.inf if self.is_far else RTT_MAX_S
             wanted = self.stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now

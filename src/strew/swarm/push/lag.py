@@ -44,8 +44,9 @@ STILL_S = 2.0
 """A child that takes nothing for this long is behind, even if nothing can be compared with it."""
 
 BACKLOG_S, BACKLOG_EVERY_S = 1.0, 0.25
-"""A subscriber has a backlog if chunks wait that will take it this long, and it takes less than
-this node gets. It is told at this interval. Lower: more trials on slow links."""
+"""A subscriber has a backlog if chunks wait that will take it the first time, and it is falling
+behind or is fed from the whole file. The second time is the interval at which it is told so. With a
+lower first time, slow links have more trials."""
 
 
 @dataclass(slots=True)

@@ -2,8 +2,8 @@
 
 A chunk that a stream will bring is *expected*, and is not requested. It is left to pull when its
 stream stands still although neighbours have it, or when the stream is far from it and many
-neighbours are done, or its parent in another zone is. So a transfer completes without any plan, as
-long as the chunks exist.
+neighbours are done. A parent in another zone of this site that is done counts like many neighbours.
+So a transfer completes without any plan, as long as the chunks exist.
 """
 
 from __future__ import annotations

@@ -17,10 +17,11 @@ connections in both directions, so a site is *apart* from it if its link is slow
 is behind NAT, or if the transfer runs in the background. Such a site elects a gateway, which dials
 out through NAT, sets its own window, and starts at any time.
 
-The gateway requests its chunks, and subscribes to no stream. With one stream from the best site,
-sites that start together each take a copy from the origin. In a chain, all wait for the slowest.
-
 The price is that the site receives no faster than its gateway, and takes from uplinks that a plan
 may need. Gateways also learn of each other's chunks a round trip late, which wastes some of the
 origin's link among dozens of sites.
+
+The gateway requests its chunks, and subscribes to no stream. With one stream from the best site,
+sites that start together each take a copy from the origin. In a chain, all sites wait for the
+slowest link.
 """

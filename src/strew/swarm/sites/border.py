@@ -36,7 +36,8 @@ DRAINING_S, DRAINING_BYTES = 1.0, 1 << 20
 """Streams from another site may bring this much in this time after they were ended."""
 
 DRAINED_S = 0.2
-"""They have ended after this time without a chunk. Neighbours have then announced theirs."""
+"""Those streams are drained after this time without a chunk. The neighbours have then announced the
+chunks that they got."""
 
 
 class Border:

@@ -4,12 +4,12 @@ the next."""
 
 import asyncio
 import itertools
-import math
 import os
 import re
 import secrets
 import shlex
 import sys
+from bisect import insort
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -41,11 +41,13 @@ ADDRESSES_MAX: Final = 3
 seconds."""
 
 SLOW_RATIO, SLOW_S = 2.0, 1.0
-"""A host is slow if it takes this many times as long for a part as the quickest, and this long."""
+"""A host is slow if it takes this many times as long for a part as the median host, and this many
+seconds. The quickest host is no measure: all others may be slow beside it, and must still serve."""
 
 PADDING_BYTES, PADDING_S, PASSED_MAX = 256 << 10, 0.2, 3
-"""All hosts wait for the first one. If its login needs this long for this much padding, it lets
-another go first. After this many, the link of this machine is probably the slow one."""
+"""All hosts wait for the first one. If its login needs more than `PADDING_S` for the padding,
+another host goes first. After `PASSED_MAX` such hosts, this machine's link is probably the slow
+one."""
 
 SPARE_BYTES: Final = 8 << 20
 """Disk space that the bundle leaves for the temporary files of strew."""
@@ -96,7 +98,8 @@ class _Seats:
     def __init__(self) -> None:
         self._free: asyncio.Queue[_Holder | None] = asyncio.Queue()
         self._count = 0
-        self._quickest_s = math.inf
+        self._copies_s: list[float] = []
+        """The times of the copies so far, in ascending order."""
         self._waiting = self._passed = 0
         self._add(None)
 
@@ -111,7 +114,7 @@ class _Seats:
 
     @property
     def _slow_s(self) -> float:
-        return max(SLOW_S, SLOW_RATIO * self._quickest_s)
+        return max(SLOW_S, SLOW_RATIO * self._copies_s[len(self._copies_s) // 2])
 
     async def take(self, is_slow: Callable[[], Awaitable[bool]]) -> _Holder | None:
         """Wait for a seat. It must be given back or dropped. `is_slow` times the host's login."""
@@ -136,17 +139,18 @@ class _Seats:
             self._waiting -= 1
         return seat
 
-    async def time(self, seat: _Holder | None, copy: Awaitable[bool]) -> bool:
-        """Await a copy from a seat, and return whether it has succeeded. If it is slow, its holder
-        gets another seat."""
+    async def time(self, seat: _Holder | None, copy: Awaitable[bool]) -> float | None:
+        """Await a copy from a seat. Returns its time in seconds, or None if it has failed. If the
+        copy is slow, its holder gets another seat."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         with ExitStack() as stack:
-            if seat is not None and self._quickest_s < math.inf:
+            if seat is not None:
                 stack.callback(loop.call_later(self._slow_s, self._add, seat).cancel)
-            if is_copied := await copy:
-                self._quickest_s = min(self._quickest_s, loop.time() - began_s)
-        return is_copied
+            if not await copy:
+                return None
+        insort(self._copies_s, seconds := loop.time() - began_s)
+        return seconds
 
     def give_back(self, seat: _Holder) -> None:
         self._free.put_nowait(seat)
@@ -188,7 +192,7 @@ class Bringing:
         self._needed_bytes += sum(len(part.archive) for part in parts)
         disk_bytes = SPARE_BYTES + sum(part.disk_bytes for part in parts)
         seeded: list[_Seats] = []
-        now, copied_s = asyncio.get_running_loop().time, dict[str, float]()
+        copied_s: dict[str, float] = {}
         try:
             for part in parts:
                 seats = self._seats[part.name]
@@ -198,9 +202,8 @@ class Bringing:
                 try:
                     if part is parts[0]:  # late, so that a host has no folder while it waits
                         await _settle(session, disk_bytes)
-                    began_s = now()
-                    is_missed = not await seats.time(seat, self._copy(host, session, part, seat))
-                    copied_s[part.name] = 0.0 if is_missed else now() - began_s
+                    seconds = await seats.time(seat, self._copy(host, session, part, seat))
+                    is_missed, copied_s[part.name] = seconds is None, seconds or 0.0
                 finally:
                     if is_missed:
                         seats.drop()
@@ -270,8 +273,9 @@ class Bringing:
                         await asyncio.sleep(len(piece) / bytes_per_s)
                 async with asyncio.timeout(SILENT_S):
                     await session.write(piece)
-                self._sent_bytes += len(piece) * is_counted
-                self._arrived_bytes += len(piece) * is_counted
+                if is_counted:
+                    self._sent_bytes += len(piece)
+                    self._arrived_bytes += len(piece)
         except TimeoutError:
             raise UnavailableError(
                 f"it has taken no data for {SILENT_S:.0f} s", hint="check that the host is up"
