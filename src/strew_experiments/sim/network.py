@@ -60,7 +60,7 @@ TRUNK_ROUNDS = 8
 
 @dataclass(slots=True, eq=False)
 class Flow:
-    """Bytes that one host sends to another.
+    """Bytes that one host sends to another. Sizes and rates are payload times the route's `cost`.
 
     `marked` is called once, when no more than `mark_bytes` are left to send; below 0: never.
     `rate_max` is a limit that does not come from the links.
@@ -178,7 +178,8 @@ class Network:
     ) -> Flow:
         """Start a flow; `done(flow)` when the last byte was sent (see `transit_s`)."""
         route = self.route(source, target)
-        flow = Flow(source, target, route, size_bytes, self.world.now, done, rate_max)
+        cost = route.cost
+        flow = Flow(source, target, route, cost * size_bytes, self.world.now, done, cost * rate_max)
         source.outgoing.append(flow)
         target.incoming.append(flow)
         for trunk in flow.route.trunks:
@@ -192,7 +193,7 @@ class Network:
     def mark(self, flow: Flow, left_bytes: float, marked: Callable[[], None]) -> None:
         """Call `marked()` when no more than `left_bytes` of a flow are left; never at once."""
         self._advance(flow)
-        flow.mark_bytes = min(left_bytes, flow.left_bytes)
+        flow.mark_bytes = min(flow.route.cost * left_bytes, flow.left_bytes)
         flow.marked = marked
         self._schedule_end(flow)
         self._schedule_wake(flow.source)
@@ -205,14 +206,14 @@ class Network:
         self._remove(flow)
         if not self._busy:
             self._settle()
-        return flow.left_bytes
+        return flow.left_bytes / flow.route.cost
 
     def _remove(self, flow: Flow) -> None:
         source, target = flow.source, flow.target
         source.outgoing.remove(flow)
         target.incoming.remove(flow)
         target.receiving -= flow.rate
-        moved = flow.size_bytes - flow.left_bytes
+        moved = (flow.size_bytes - flow.left_bytes) / flow.route.cost
         source.sent_bytes += moved
         if source.sent_bytes >= source.fast_after_bytes:
             source.queue_bytes, source.fast_after_bytes = source.deep_queue_bytes, math.inf

@@ -5,6 +5,9 @@ Zones form a tree, and are named by their path, such as `region1/rack7`. A zone 
 each direction, which all flows across its boundary share. The delay between two machines is that of
 the highest boundary between them.
 
+Packets between sites have the size of the Internet's, and those within a site are jumbo frames. So
+payload for another site takes more of a machine's link.
+
 Packet loss between sites is not simulated packet by packet. It caps the rate of each connection at
 MSS/RTT · sqrt(3/(2p)) (Mathis et al., "The Macroscopic Behavior of the TCP Congestion Avoidance
 Algorithm", CCR 1997). That describes Reno, and CUBIC at high loss; BBR loses far less.
@@ -34,6 +37,9 @@ SITE_QUEUE_S = 0.02
 
 SEGMENT_BYTES = 1448
 """Payload of a TCP segment on Ethernet."""
+
+FAR_COST = (1514 / SEGMENT_BYTES) / (9014 / 8948)
+"""What payload takes of a link in such segments, over what it takes in jumbo frames."""
 
 RACKS_MAX = 1000
 RTT_MAX_S = 20.0
@@ -132,7 +138,7 @@ def _repeated(values: Sequence[float], position: int, default: float) -> float:
 
 class Trunk:
     """One direction of a zone's link. No flow gets more than `share`, which the network sets so
-    that the flows fill the link (max-min fairness).
+    that the flows fill the link (max-min fairness). Rates are counted as those of flows are.
 
     An `even` trunk is cheaper and less exact. Its share is its rate over the number of flows, and a
     flow keeps its rate until its sender's uplink is divided again.
@@ -184,6 +190,11 @@ class Route:
     is_open: bool = True
     is_far: bool = False
 
+    @property
+    def cost(self) -> float:
+        """What a byte of payload takes of the links on this route."""
+        return FAR_COST if self.is_far else 1.0
+
 
 class Topology:
     """`paths` has the zones of each rack, from its site down; without zones there is one rack with
@@ -225,7 +236,7 @@ class Topology:
             leaves,
             enters,
             tuple(trunk for trunk in trunks if trunk.bytes_per_s < math.inf),
-            self._sites.connection_bytes_per_s if is_far else math.inf,
+            FAR_COST * self._sites.connection_bytes_per_s if is_far else math.inf,
             self._sites.loss if is_far else 0.0,
             not enters[0].behind_nat,
             is_far,
@@ -245,7 +256,8 @@ def sites_topology(sites: Sites, machine_bytes_per_s: float, latency_s: float) -
     for site in range(sites.shape[0]):
         rate = sites.rate_of(site, machine_bytes_per_s)
         zone = Zone(f"{names[0]}{site}", 0, rate, sites.round_trip_s / 2.0)
-        zone.out.bytes_per_s = min(rate, _repeated(sites.up_rates_bytes_per_s, site, rate))
+        up_rate = min(rate, _repeated(sites.up_rates_bytes_per_s, site, rate))
+        zone.into.bytes_per_s, zone.out.bytes_per_s = FAR_COST * rate, FAR_COST * up_rate
         zone.behind_nat = sites.nat and site > 0
         paths.append((zone,))
     for level, count in enumerate(sites.shape[1:], 1):

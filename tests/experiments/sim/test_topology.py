@@ -10,7 +10,7 @@ import pytest
 
 from strew.errors import UsageError
 from strew_experiments.sim.network import Flow, Network
-from strew_experiments.sim.topology import SITE_QUEUE_S, Sites, sites_topology
+from strew_experiments.sim.topology import FAR_COST, SITE_QUEUE_S, Sites, sites_topology
 from strew_experiments.sim.world import World
 
 RATE, LATENCY_S = 100e6, 0.0001
@@ -25,6 +25,10 @@ def start(network: Network, source: int, target: int, up: float = RATE) -> Flow:
     """A flow between new hosts in these racks."""
     hosts = network.host(up, RATE, source), network.host(RATE, RATE, target)
     return network.start(*hosts, 1e9, lambda flow: None)
+
+
+def payload_rates(*flows: Flow) -> list[float]:
+    return [flow.rate / flow.route.cost for flow in flows]
 
 
 def test_the_highest_boundary_sets_the_delay() -> None:
@@ -44,22 +48,33 @@ def test_a_site_behind_nat_is_open_only_to_itself() -> None:
 def test_flows_share_a_link_and_each_direction_has_its_own_rate() -> None:
     network = network_of(THREE)
     first, second, back = start(network, 0, 1), start(network, 0, 2), start(network, 1, 0)
-    assert (first.rate, second.rate, back.rate) == pytest.approx((5e6, 5e6, 10e6))
+    assert payload_rates(first, second, back) == pytest.approx([5e6, 5e6, 10e6])
     network.stop(second)
-    assert first.rate == pytest.approx(10e6)
+    assert payload_rates(first) == pytest.approx([10e6])
 
 
 def test_what_a_flow_cannot_use_goes_to_the_others() -> None:
     network = network_of(replace(THREE, rates_bytes_per_s=(10e6, 2e6, 10e6)))
     quick, to_branch = start(network, 0, 2), start(network, 0, 1)
-    from_slow_host = start(network, 0, 2, up=1e6)
-    assert (quick.rate, to_branch.rate, from_slow_host.rate) == pytest.approx((7e6, 2e6, 1e6))
+    from_slow_host = start(network, 0, 2, up=FAR_COST * 1e6)
+    assert payload_rates(quick, to_branch, from_slow_host) == pytest.approx([7e6, 2e6, 1e6])
 
 
 def test_loss_caps_each_connection_between_sites_only() -> None:
     network = network_of(replace(THREE, shape=(2, 2), rtt_s=0.1, loss=0.015))
-    rates = [start(network, 0, rack).rate for rack in (2, 2, 1)]
+    rates = payload_rates(*[start(network, 0, rack) for rack in (2, 2, 1)])
     assert rates == pytest.approx([144_800, 144_800, RATE])
+
+
+@pytest.mark.parametrize(("rack", "seconds"), [(0, 1.0), (1, 1.038)])
+def test_payload_for_another_site_takes_more_of_a_machines_link(rack: int, seconds: float) -> None:
+    network = network_of(replace(THREE, rates_bytes_per_s=(10 * RATE,)))
+    source, target = network.host(RATE, RATE), network.host(RATE, RATE, rack)
+    ended_s = []
+    network.start(source, target, RATE, lambda flow: ended_s.append(network.world.now))
+    network.world.run(lambda: bool(ended_s), 2.0)
+    assert ended_s == pytest.approx([seconds], abs=0.001)
+    assert target.received_bytes == pytest.approx(RATE)
 
 
 def test_messages_wait_at_a_full_link_in_its_direction_only() -> None:
