@@ -113,6 +113,19 @@ def test_machines_behind_a_slow_link_are_not_slow_unless_their_site_is_ahead() -
     assert [site.waits_for_link for site in copy.by_site()] == [True, False]
 
 
+def test_the_link_of_a_site_that_keeps_up_is_not_the_limit() -> None:
+    on = board()
+    on.add_announce(origin(), PUBLISHED_S)
+    for number in (*CENTRE, *BRANCH):
+        on.add_announce(machine(number), PUBLISHED_S)
+    at_once(on.set_sites(SiteMap(SITES, {})))
+    for number in (*CENTRE, *BRANCH):
+        report(on, number, 6 if number in CENTRE else 5, 55.0, fastest_received_bytes_per_s=12.0)
+    copy = copy_of(on, 58.0)
+    assert (copy.progress.link_bytes_per_s, copy.progress.link_site) == (12.0, "")
+    assert [site.waits_for_link for site in copy.by_site()] == [False, False]
+
+
 def test_a_fleet_of_one_site_shows_none() -> None:
     on = halfway()
     at_once(on.set_sites(SiteMap()))

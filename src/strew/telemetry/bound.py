@@ -15,6 +15,10 @@ LATE_S: Final = 10.0
 others took does not depend on it. Lower: machines that hear of a name late are left out; higher: a
 machine that was started again decides the ratio."""
 
+KEEPS_UP_RATIO = 0.65
+"""If payload has entered a site at this share of its machines' rate, their own links may have set
+that pace, and the link of the site is not taken for the limit."""
+
 LinkFrom = Literal["rate", "measured", ""]
 """Source of a link's rate: its configuration, or the best rate of any machine."""
 
@@ -65,7 +69,9 @@ class SiteLink(NamedTuple):
         crossing_bytes = min(wanted_bytes, self.needed_bytes)
         if crossing_bytes <= 0.0:
             return link_bytes_per_s
-        return min(link_bytes_per_s, self.bytes_per_s * wanted_bytes / crossing_bytes)
+        rate = self.bytes_per_s * wanted_bytes / crossing_bytes
+        ratio = KEEPS_UP_RATIO if self.link_from == "measured" else 1.0
+        return rate if rate < ratio * link_bytes_per_s else link_bytes_per_s
 
 
 def needed_of(wanted_bytes: Iterable[float]) -> float:

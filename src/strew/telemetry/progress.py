@@ -275,8 +275,9 @@ def medians_by_site(rows: Sequence[Row]) -> Steps[dict[str, FleetMedians]]:
         medians[site] = _medians_of(machines)
         yield
     reporting = sum(found.machines for found in medians.values())
+    leading = max((found.part for found in medians.values() if found.has_origin), default=1.0)
     return {
-        site: msgspec.structs.replace(found, fleet_machines=reporting)
+        site: msgspec.structs.replace(found, fleet_machines=reporting, leading_part=leading)
         for site, found in medians.items()
     }
 
@@ -296,6 +297,7 @@ def _medians_of(rows: Sequence[Row]) -> FleetMedians:
         senders=len(sent),
         neighbours=median(report.neighbours for _, report in reporting),
         is_site=bool(rows[0].site),
+        has_origin=any(row.is_origin for row in rows),
         entering_part=max((row.part for row in live if row.is_entering), default=None),
     )
 

@@ -15,6 +15,7 @@ from typing import Final, Literal
 import msgspec
 
 from strew.protocol.releases import is_about_hook
+from strew.telemetry.bound import KEEPS_UP_RATIO
 from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink, link_share
 from strew.telemetry.view import Cause, MachineState
 
@@ -113,6 +114,9 @@ class FleetMedians(msgspec.Struct, frozen=True):
     """`machines` of all sites together."""
     is_site: bool = False
     """Whether the fleet has other sites."""
+    has_origin: bool = False
+    leading_part: float = 1.0
+    """`part` of the origin's site; 1 if it has no other machines."""
     entering_part: float | None = None
     """The best progress of the machines that are receiving from other sites, if any is."""
 
@@ -318,7 +322,8 @@ def _site_link(
 ) -> Diagnosis:
     entered = medians.entering_part
     is_waiting = entered is not None and machine.part >= entered - BEHIND
-    return Diagnosis("", SITE_LINK, "") if is_waiting else FINE
+    keeps_up = medians.leading_part < 1.0 and medians.part >= KEEPS_UP_RATIO * medians.leading_part
+    return Diagnosis("", SITE_LINK, "") if is_waiting and not keeps_up else FINE
 
 
 def _peers(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians) -> Diagnosis:
