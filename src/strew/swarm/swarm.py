@@ -11,6 +11,7 @@ generator.
 | `sites` | elect the gateway of a site, and exchange chunks with other sites |
 | `receiving` | tell all of these about incoming chunks |
 | `pull.pull`, `pull.zone_share`, `pull.serving` | request chunks, and serve requests |
+| `pull.slow_holders` | ask the origin for what only a slow neighbour has |
 | `pull.filling`, `pull.readers` | request in order: for a filling origin, and for programs |
 | `haves`, `handover`, `misbehaviour` | announce chunks, save last copies, ban peers |
 | `state.state`, `state.neighbour`, `state.incoming` | the facts that all of these share |

@@ -15,6 +15,7 @@ from itertools import islice
 from strew.content.bitfield import indexes_of, random_index
 from strew.protocol.messages import Cancel, PeerId, Renew, Request
 from strew.swarm.pull.readers import ReadPositions
+from strew.swarm.pull.slow_holders import only_at_slow_holders
 from strew.swarm.pull.zone_share import ZoneShare
 from strew.swarm.state.incoming import Delivery
 from strew.swarm.state.neighbour import Neighbour, by_joining
@@ -80,6 +81,7 @@ class Pull:
         self._incoming = state.incoming
         self.readers = ReadPositions(state)
         self._zone_share = ZoneShare(state)
+        self._at_slow_holders = 0
         self._stall_max_s = stall_s
         self._credit = credit
         self._extra_credit = 0
@@ -276,7 +278,8 @@ class Pull:
         from an origin.
 
         Another zone is asked only for what no neighbour in this one has or fetches. An origin is
-        asked only for what no other neighbour has. What a source has, `filling` requests there.
+        asked only for what no other neighbour has, or only a slow one. What a source has, `filling`
+        requests there.
         """
         state, urgent = self._state, self._incoming.urgent
         expected = state.expected
@@ -290,7 +293,10 @@ class Pull:
         in_zone = state.held_near | self._zone_share.left_to_others
         far = near | (in_zone ^ (in_zone & urgent))
         origin = far if self._zone_share.is_origin_outside else near
-        return near, far, origin | (state.held ^ (state.held & urgent))
+        origin |= state.held ^ (state.held & urgent)
+        if self._at_slow_holders:
+            origin &= ~self._at_slow_holders | state.have.bits | self._incoming.in_flight
+        return near, far, origin
 
     def _choose(self, neighbour: Neighbour, now: float) -> int | None:
         """The rarest of a few random chunks that this neighbour has and this node wants,
@@ -379,6 +385,7 @@ class Pull:
         self._detect_idle_download(now)
         self._find_far_ahead()
         self._zone_share.update(now)
+        self._at_slow_holders = only_at_slow_holders(self._state)
         senders = sorted(incoming.senders(), key=by_joining)
         self._extra_credit = sum(len(incoming.requests(n)) for n in senders if n.stalls)
         for sender in senders:

@@ -75,6 +75,7 @@ class UplinkProbe:
                 index = (root.wanted & state.have.bits & ~child.have.bits).bit_length() - 1
                 if index >= 0 and state.is_free_for(child):
                     due_s = now + state.lengths[index] / (FASTER_RATIO * bytes_per_s)
+                    due_s += child.rtt_s if child.is_far else 0.0
                     self._probe = _Probe(child.id, index, due_s)
                     self._tried.add(child.id)
                     state.send_chunk(child, index, now, Role.PROBE)
