@@ -46,6 +46,9 @@ class Patching:
     """The node has one of the bases, or keeps the patches against one."""
     NEEDLESS: Final = 3
     """The node could patch, but the link is fast or the push forbids packing."""
+    STREAMS: Final = 4
+    """The node is downloading with one of the bases, and can patch until it has replaced that. This
+    suffices for a stream that keeps up, but not for a gateway's requests."""
 
 
 class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -173,7 +173,7 @@ class Swarm:
             ChunkSent: self._on_sent,
             ChunkNotSent: self._on_not_sent,
             MembersNamed: self._planning.on_members,
-            BasesKnown: self._border.on_bases,
+            BasesKnown: self._on_bases,
             BecameOrigin: self._on_became_origin,
             SourceFound: self._on_source,
             DialFailed: self._push.children.on_dial_failed,
@@ -611,6 +611,10 @@ class Swarm:
             if type(message) is Have or type(message) is Gateway:
                 self._push.relay.unsubscribe(far.id, far.have.bits)
                 self._inlet.on_news(far, now)
+
+    def _on_bases(self, event: BasesKnown, now: float) -> None:
+        self._border.on_bases(event, now)
+        self._inlet.on_bases(event.peer, now)
 
     def _on_have(self, neighbour: Neighbour, message: Have, now: float) -> None:
         state = self._state

@@ -66,6 +66,17 @@ async def test_empty_machines_do_not_take_the_patch_from_their_site(fleet):
     assert not any(unpatched(node) for node in fleet.nodes.values())
 
 
+async def test_sites_stay_in_the_plan_for_an_update_and_pass_its_patches_on(fleet):
+    for name in ("officeb1", "officec1"):
+        await fleet.node(name)
+    await fleet.entered(1)
+    assert 0 < await fleet.push(2) < 0.03
+    key = swarm_key_of(fleet.artifacts[2])
+    assert not any(
+        node.driver.participation(key).swarm._state.origin for node in fleet.nodes.values()
+    )
+
+
 async def test_a_machine_that_comes_late_and_skips_a_version_gets_a_patch(fleet):
     await fleet.stop("office1")
     await fleet.push(2), await fleet.push(3)

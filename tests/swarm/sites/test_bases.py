@@ -44,6 +44,12 @@ def test_only_senders_of_patches_are_asked_if_there_are_any(patching, asked):
     assert [name for name in "ox" if requests(lines, name)] == [asked]
 
 
+def test_a_neighbour_whose_link_needs_no_patches_is_asked_before_the_origin():
+    board = office(Patching.READY)
+    answers(board, "x", Patching.NEEDLESS)
+    assert requests(board.wait(CLAIMED_S), "x")
+
+
 def test_a_gateway_waits_for_the_origins_answer_but_not_for_ever():
     board = office(Patching.UNKNOWN)
     assert not containing(board.wait(CLAIMED_S), "Request")

@@ -9,6 +9,7 @@ import pytest
 
 from strew.protocol.gateways import Enrol, Gateway, Inlet, InletIsSlow
 from strew.protocol.messages import NeighbourJoined, PeerId, Role, Tick
+from strew.protocol.packing import BasesKnown, Patching
 from strew.protocol.streams import TREES, Finding, Report, Route
 from strew.swarm.push.members import PlanMembers
 from strew.swarm.sites.border import DRAINED_S
@@ -64,6 +65,29 @@ def test_each_stream_enters_each_level_of_a_zone_once(seed):
     entered = Counter(area for parent, child in edges for area in areas(child) - areas(parent))
     far = {area for name in zone_of for area in areas(name)} - areas("me")
     assert entered == dict.fromkeys(far, TREES)
+
+
+def test_a_site_leaves_the_plan_although_its_other_entry_has_just_followed_it():
+    board = Board(chunk_bytes=CHUNK_BYTES)
+    joins(board, "q"), joins(board, "p", far=True, apart=False)
+    joins(board, "o", ALL, far=True, origin=True, apart=False)
+    board.play(BasesKnown(KEY, "p", True, True, patching=Patching.NO_BASE))
+    board.routes("p", 0)
+    board.receives("q", Gateway(KEY, 1, True, "o", is_remote=True))
+    assert is_gateway(board)
+
+
+@pytest.mark.parametrize(("count", "leaves"), [(50, True), (98, False)])
+def test_a_site_that_lacks_much_leaves_a_stream_that_brings_no_patches_any_more(count, leaves):
+    board = Board(chunk_bytes=CHUNK_BYTES)
+    joins(board, "q"), joins(board, "p", far=True, apart=False)
+    joins(board, "o", ALL, far=True, origin=True, apart=False)
+    board.play(BasesKnown(KEY, "p", True, True, patching=Patching.STREAMS))
+    board.routes("p", 0), board.routes("q", 1)
+    stream(board, range(count), 0.01, 0.01)
+    assert not is_gateway(board)
+    board.play(BasesKnown(KEY, "p", True, True, patching=Patching.NO_BASE))
+    assert is_gateway(board) == leaves
 
 
 def test_far_zones_follow_all_zones_of_the_origins_site():

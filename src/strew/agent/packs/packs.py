@@ -210,7 +210,7 @@ class Packs:
         a publisher need not have the earlier version."""
         part = self._driver.participation(swarm)
         answers = {taken[swarm].patching for taken in self._taken.values() if swarm in taken}
-        has_sender = bool(answers & {Patching.READY, Patching.NEEDLESS})
+        has_sender = bool(answers - {Patching.UNKNOWN, Patching.NO_BASE})
         return part is not None and not (part.origin or has_sender)
 
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
@@ -254,8 +254,11 @@ class Packs:
             return
         before = self.answer_to(link, swarm)
         pays = before != Patching.NEEDLESS if pays is None else pays
-        patching = Patching.READY if pays else Patching.NEEDLESS
-        if not any(self._can_patch(swarm, base) for base in taken.bases):
+        if any(self._can_patch(swarm, base) for base in taken.bases):
+            patching = Patching.READY if pays else Patching.NEEDLESS
+        elif self._downloads_with(swarm, taken.bases):
+            patching = Patching.STREAMS if pays else Patching.NEEDLESS
+        else:
             patching = Patching.NO_BASE
         if patching != before:
             self._answers.setdefault(link, BoundedMap(SWARMS_PER_LINK_MAX))[swarm] = patching
@@ -281,6 +284,12 @@ class Packs:
         if part.artifact in self._running and not part.origin:
             return False
         return base.key in self.given or self._has_all(base.artifact)
+
+    def _downloads_with(self, swarm: int, bases: Iterable[OfferedBase]) -> bool:
+        pack = self.by_swarm.get(swarm)
+        if pack is None or pack.manifest.id not in self._running or not pack.takes_patches:
+            return False
+        return any(base.key in pack.bases and pack.earlier.get(base.key, True) for base in bases)
 
     def _keeps_patches(self, pack: Pack, swarm: int, key: int) -> bool:
         if key in pack.first_patches:

@@ -204,7 +204,10 @@ class PackedSending:
 
     def _guessed_rate(self, link: PeerLink, entry: _Waiting) -> float | None:
         """The rate for which a chunk is patched without measuring the link, if it may be."""
-        if self._packs.answer_to(link, entry.action.swarm) != Patching.READY:
+        if self._packs.answer_to(link, entry.action.swarm) not in (
+            Patching.READY,
+            Patching.STREAMS,
+        ):
             return None
         pack = self._packs.of(entry.manifest)
         if pack.guessed_bytes >= GUESSED_BYTES_MAX:

@@ -63,13 +63,16 @@ class Bases:
         self._preparing.discard(peer)
 
     def senders(self) -> list[Neighbour]:
-        """The far neighbours that send this node patches. It is empty unless one of them can be
-        relied on for all chunks."""
+        """The far neighbours that send this node patches, or whose links need none. It is empty
+        unless one that sends patches can be relied on for all chunks."""
         if not self._has_base:
             return []
-        ready = [n for n in self._state.far.values() if self._answers.get(n.id) == Patching.READY]
+        far, answers = self._state.far.values(), self._answers
+        ready = [n for n in far if answers.get(n.id) == Patching.READY]
         is_whole = any((n.publishes or n.have.complete) and n.stalls < STALLS_MAX for n in ready)
-        return ready if is_whole else []
+        if not is_whole:
+            return []
+        return ready + [n for n in far if answers.get(n.id) == Patching.NEEDLESS]
 
     def would_lose_patches(self, parent: Neighbour) -> bool:
         """Whether the stream of a far neighbour may bring whole chunks, where a gateway could fetch

@@ -152,7 +152,8 @@ class Election:
         has_origin = any(neighbour.publishes for neighbour in self._state.neighbours.values())
         if has_origin or (self.gateway.node and not self.gateway.is_remote):
             return False
-        self._claim(now)
+        # The other stream may just be entering, and its machine may take the next term for that.
+        self._claim(now, skipped_terms=0 if self.gateway.node else 1)
         return True
 
     def replace_slow(self, now: float) -> None:
@@ -162,9 +163,9 @@ class Election:
             self._has_replaced = True
             self._claim(now)
 
-    def _claim(self, now: float) -> None:
+    def _claim(self, now: float, skipped_terms: int = 0) -> None:
         state = self._state
-        term = max(self.gateway.term, self._lost.term) + 1
+        term = max(self.gateway.term, self._lost.term) + 1 + skipped_terms
         self._adopt(
             Gateway(state.key, term, state.publishes, state.me, 0, self.bases.prospect), now
         )

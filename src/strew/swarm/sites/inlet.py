@@ -37,6 +37,10 @@ the site."""
 BEHIND_RATIO = 0.15
 """A site that lacks this share of the file when its parent is done has not kept up."""
 
+UNPATCHED_RATIO = 0.05
+"""A site that lacks this share leaves a stream that brings no patches any more. One that has kept
+up lacks less when its parent replaces the base."""
+
 CHUNKS_MIN = 3
 """The chunks that must have come from senders before a node judges their speed."""
 
@@ -78,6 +82,17 @@ class InletWatch:
         """A far neighbour has more chunks, or names a gateway."""
         if far.have.complete or far.is_apart:
             self._judge_site(now, is_lagging=False)
+
+    def on_bases(self, peer: PeerId, now: float) -> None:
+        """A neighbour says whether it sends patches."""
+        state, parent = self._state, self._state.far.get(peer)
+        if (
+            parent is not None
+            and parent in self._parents.carrying(state.missing)
+            and self._election.bases.would_lose_patches(parent)
+            and state.missing.bit_count() > UNPATCHED_RATIO * len(state.lengths)
+        ):
+            self._election.leave_origin(now)
 
     def on_left(self, peer: PeerId) -> None:
         """A neighbour is gone."""
