@@ -54,6 +54,16 @@ def test_a_trial_that_only_doubles_the_rate_is_undone_and_seldom_repeated() -> N
     assert factors.count(WIDER) < 0.05 * len(factors)
 
 
+@pytest.mark.parametrize("rtt_s", [0.002, 0.02, 0.1])
+def test_a_distant_connection_with_both_streams_fills_the_link(rtt_s: float) -> None:
+    stream, link, rate, now, arrived_bytes = StreamWindow(), 7e6, 0.0, 0.0, 0
+    stream.is_only, stream.rtt_max_s = True, math.inf
+    while now < 10.0:
+        rate = min(link, stream.look(rate, rtt_s, SLACK_S, MINIMUM, arrived_bytes, now) / rtt_s)
+        arrived_bytes, now = arrived_bytes + int(rate * (stream.due_s - now)), stream.due_s
+    assert rate == link
+
+
 def test_a_long_first_run_does_not_wait_behind_the_smallest_window() -> None:
     stream = StreamWindow()
     stream.run_bytes = 4_000_000

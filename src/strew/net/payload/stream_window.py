@@ -71,6 +71,8 @@ class StreamWindow:
         self.is_in_network = False
         """Whether both ends are in one network. A round trip of milliseconds was then probably
         measured behind payload, and includes the share of the queues."""
+        self.is_only = False
+        """Whether the node receives hardly anything else, as when one parent sends both streams."""
         self.has_backlog = False
         """Whether the sender has reported a backlog since the pause before the next trial."""
         self._start(0, -math.inf)
@@ -114,11 +116,11 @@ class StreamWindow:
         if node_bytes_per_s > RISING_RATIO * self._risen[1]:
             self._risen = now, node_bytes_per_s
         if rtt_s > LAN_RTT_S:
-            half = node_bytes_per_s / TREES
-            path = half * (PATH_RATIO * rtt_s + JITTER_S)
-            even = max(half * slack_s, SHARE_BYTES) + path
+            share = node_bytes_per_s / (1 if self.is_only else TREES)
+            path = share * (PATH_RATIO * rtt_s + JITTER_S)
+            even = max(share * slack_s, SHARE_BYTES) + path
             if self.is_in_network and rtt_s <= RTT_MAX_S:
-                even = max(path, half * slack_s, minimum)
+                even = max(path, share * slack_s, minimum)
             is_rising = now < self._risen[0] + 2 * (MEASURE_S + rtt_s)
             window = max(window, even) if is_rising else even
         seconds, moved_bytes = now - self._measured[0], arrived_bytes - self._measured[1]

@@ -55,6 +55,9 @@ WIDE_BYTES = 128 << 10
 STREAM_WIDE_BYTES = 192 << 10
 """The same for a stream. It fits the buffer that the usual `net.core.rmem_max` allows."""
 
+ONLY_RATIO = 0.8
+"""A connection that brings this share of what the node receives is taken to carry both streams."""
+
 LOCKED_BUFFER_BYTES = 1 << 20
 """The receive buffer beside a narrower window, as far as `net.core.rmem_max` allows. A slice of up
 to half of this size arrives with one wake-up. Only what waits there takes memory."""
@@ -223,6 +226,7 @@ class Window:
         if senders is None or self._feeds_streams(1e-6 * min_rtt_us):
             now = self._buckets.down.clock()
             self.stream.has_backlog |= senders is not None  # requested chunks are always ready
+            self.stream.is_only = own > ONLY_RATIO * self._buckets.down.pace_bytes_per_s
             self.stream.rtt_max_s = math.inf if self.is_far else RTT_MAX_S
             wanted = self.stream.look(
                 rate, 1e-6 * min_rtt_us, slack_s, self._minimum, arrived_bytes, now
