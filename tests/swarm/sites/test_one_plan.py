@@ -90,6 +90,20 @@ def test_a_site_that_lacks_much_leaves_a_stream_that_brings_no_patches_any_more(
     assert is_gateway(board) == leaves
 
 
+def test_a_zone_that_comes_late_changes_no_edge_of_the_others():
+    members = PlanMembers("me", "here")
+    for name in "ab":
+        members.add(member(name), f"zone-{name}", seen=True)
+    members.set_far(["zone-a", "zone-b"])
+    before = members.wire(lambda peer: True)
+    members.close_batches()
+    members.add(member("c"), "zone-c", seen=True)
+    after = members.wire(lambda peer: True)
+    assert not after.children_of("c")
+    for name in ("me", "a", "b"):
+        assert [each for each in after.children_of(name) if each != "c"] == before.children_of(name)
+
+
 def test_far_zones_follow_all_zones_of_the_origins_site():
     members = PlanMembers("me", "")
     for name in ("far1", "near1", "far2", "near2"):

@@ -2,8 +2,9 @@
 costs a handshake.
 
 A zone's machines stand in *batches*. Those that come late begin a new batch, which the last one
-feeds from its files. So they get the content in order, and delay nobody. Machines that have failed
-stand in batches of their own, after all others.
+feeds from its files. So they get the content in order, and delay nobody. Zones that come late
+follow the others in the same way. Machines that have failed stand in batches of their own, after
+all others.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ class PlanMembers:
         self._batches: dict[str, list[list[str]]] = {zone: []}
         self._other_zones: list[str] = []
         self._far_zones: set[str] = set()
+        self._round = 0
+        """How often the batches were closed."""
+        self._round_of: dict[str, int] = {zone: 0}
+        """By zone: the round in which it got its first place."""
         self._open: dict[tuple[str, bool], list[str]] = {}
         """By zone, and by whether they have failed: the batch that new machines join."""
         self.changed = False
@@ -151,6 +156,7 @@ class PlanMembers:
     def close_batches(self) -> None:
         """Let machines that come from now on follow all others of their zone."""
         self._open.clear()
+        self._round += 1
 
     def wire(self, is_linked: Callable[[str], bool]) -> Trees:
         """Give all machines a place. Those that are linked with this one come first, because they
@@ -162,7 +168,7 @@ class PlanMembers:
         for zone, batches in list(self._batches.items()):
             batches[:] = sorted(filter(None, batches), key=lambda batch: self.has_failed(batch[0]))
             if not batches and zone != self._zone:
-                del self._batches[zone]
+                del self._batches[zone], self._round_of[zone]
                 self._other_zones[self._other_zones.index(zone)] = self._other_zones[-1]
                 self._other_zones.pop()
         trees = Trees()
@@ -171,23 +177,24 @@ class PlanMembers:
 
     def _wire(self, trees: Trees, zones: list[str], level: int) -> Group:
         """Wire zones that agree above this level. The origin's zone, if it is among them, is the
-        first. It feeds the others of its site, and these feed the far ones."""
+        first. It feeds the others of its site, these feed the far ones, and those the late ones."""
         if len(zones) == 1:
             batches = [trees.in_parallel(list(map(alone, b))) for b in self._batches[zones[0]]]
             return trees.in_series([alone(self._me)] * (zones == [self._zone]) + batches)
         parts: dict[tuple[str, ...], list[str]] = {}
         for zone in zones:
             parts.setdefault(tuple(zone.split("/")[level : level + 1]), []).append(zone)
-        own, near, far = list[Group](), list[Group](), list[Group]()
+        ranked: dict[tuple[bool, int, bool], list[Group]] = {}
         for part in parts.values():
-            groups = own if part[0] == self._zone else far if self._far_zones >= {*part} else near
-            groups.append(self._wire(trees, part, level + 1))
-        return trees.in_series([trees.in_parallel(groups) for groups in (own, near, far) if groups])
+            first_round = min([self._round_of[zone] for zone in part])
+            rank = part[0] != self._zone, first_round, self._far_zones >= {*part}
+            ranked.setdefault(rank, []).append(self._wire(trees, part, level + 1))
+        return trees.in_series([trees.in_parallel(ranked[rank]) for rank in sorted(ranked)])
 
     def _place(self, known: _Known) -> None:
         zone = known.zone
         if zone not in self._batches:
-            self._batches[zone] = []
+            self._batches[zone], self._round_of[zone] = [], self._round
             self._other_zones.append(zone)
         key = zone, known.failures > 0
         if not self._open.get(key):
