@@ -110,6 +110,18 @@ async def test_a_shell_that_does_not_end_is_killed_with_a_warning(
     assert [warning in text for text in warnings] == [True]
 
 
+async def test_a_host_that_has_fallen_silent_is_not_waited_for_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    script = f"{FUNCTIONS}\nsay slow; exec sleep 600\n".encode()
+    shell = shell_for(HERE, None, is_job=False)
+    async with session_with(shell, "a", script, Questions(), pytest.fail) as session:
+        assert await session.event() == {"type": "slow"}
+        monkeypatch.setattr(waiting, "SILENT_S", 0.0)
+        with pytest.raises(UnavailableError, match="no answer"):
+            await session.event()
+
+
 async def test_what_is_written_arrives_in_order() -> None:
     data = random.Random(1).randbytes(3 << 20)
     answer = """printf '{"type":"sum","of":"%s",' $(head -c 3145730 | sha256sum | cut -c-64)"""

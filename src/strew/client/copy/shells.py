@@ -209,7 +209,7 @@ class Session:
         self._said = b""
         self._unread: dict[str, Any] | None = None
         self._has_started = False
-        self._is_deleting = False
+        self._is_deleting = self._is_silent = False
         self._refused = ""
         self._error: StrewError | None = None
         self.needs_tls = not shell.launcher.encrypts
@@ -328,6 +328,7 @@ class Session:
                 raise self._failure()
             # the host is not silent while this process is suspended
             silent_s += min(clock() - before_s, 2 * LOOK_EVERY_S)
+        self._is_silent = True
         raise UnavailableError(
             f"no answer for {waiting.SILENT_S:.0f} s",
             hint="perhaps the host is down, or a login there asks a question",
@@ -413,7 +414,7 @@ class Session:
     async def _await_cleanup(self, warn: Callable[[str], None]) -> None:
         """Wait until the host has cleaned up and its shell has ended, or else warn."""
         await self._read_until_ended(within_s := waiting.EXIT_S)
-        unfinished = "strew there has not ended"
+        unfinished = "strew there, or a job that the login has started, has not ended"
         if self._is_deleting:
             await self._read_until_ended(waiting.DELETE_S)
             unfinished, within_s = "the bundle there is not deleted", within_s + waiting.DELETE_S
@@ -424,11 +425,11 @@ class Session:
             )
 
     async def close(self, warn: Callable[[str], None]) -> None:
-        """End the shell. After the login, its host is given time to clean up, and `warn` is called
-        if that runs out."""
+        """End the shell. After the login, a host that still answers is given time to clean up, and
+        `warn` is called if that runs out."""
         if self._input is not None and not self._input.is_closing():
             self._input.abort()
-        if self._has_started:
+        if self._has_started and not self._is_silent:
             await self._await_cleanup(warn)
         for number in (signal.SIGTERM, signal.SIGKILL):
             self._signal(number)
