@@ -13,6 +13,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
+from strew.store.system.folders import folder_of
 from strew.store.target import locks, mark
 from tests.store.makers import (
     copy_chunks,
@@ -496,3 +497,22 @@ def test_a_file_that_an_editor_replaced_while_it_was_open_for_peers_is_kept(
         fetch(store, origin, versions[then == "update"], site)
         assert (site / "conf/site.ini").read_text() != "colour = 9\n"
     assert "colour = 9\n" in [path.read_text() for path in site.glob("conf/site.ini*")]
+
+
+def test_a_mark_whose_write_was_late_is_written_again(tmp_path: Path, monkeypatch: Any) -> None:
+    """Otherwise a busy machine would hash a file of any size whenever it is used."""
+    path, waited_s = write_file(tmp_path / "file", 10), []
+    write, writes = mark.Mark.write, []
+
+    def write_late_once(self: mark.Mark, *place: Any) -> None:
+        write(self, *place)
+        writes.append(self.changed_ns)
+        while len(writes) == 1 and path.stat().st_ctime_ns <= self.changed_ns:
+            os.utime(path)
+
+    monkeypatch.setattr(mark.Mark, "write", write_late_once)
+    monkeypatch.setattr(mark.time, "sleep", waited_s.append)
+    with folder_of(str(path)) as (folder_fd, name):
+        mark.Mark().write_checked(folder_fd, name, name)
+    assert len(writes) > 1 and path.stat().st_ctime_ns <= mark.mark_at(str(path)).changed_ns
+    assert waited_s[0] >= 0.008  # an edit within the allowed time would not be seen

@@ -90,7 +90,7 @@ class TargetPaths(NamedTuple):
             if kind_at(self.root) == "dir":
                 mark.write(folder_fd, name, name)
             else:  # no manifest could tell later that it is unedited
-                mark.write_checked(folder_fd, name, name, tries=4)
+                mark.write_checked(folder_fd, name, name)
         for other in self.anchors[1:]:
             with contextlib.suppress(OSError), folder_of(other) as (folder_fd, name):
                 remove_mark(folder_fd, name, os.lstat(other).st_ino)

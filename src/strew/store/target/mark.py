@@ -72,9 +72,10 @@ _MARK_BYTES_MAX = 128 << 20
 
 _PERMISSIONS = 0o777
 
-_AHEAD_NS = 2_000_000
-"""Writing the attribute of a single file changes its ctime, so the ctime in that mark lies this far
-ahead. If the write takes longer, the file is later judged by its content."""
+_AHEAD_NS = (2_000_000, 8_000_000, 32_000_000, 128_000_000)
+"""Writing the attribute of a single file changes its ctime, so the ctime in that mark lies ahead.
+A write that takes longer is repeated with the next of these times. If the last one is late too, the
+file is later judged by its content."""
 
 UNFINISHED = "unfinished"
 """The artifact in the mark of a folder that has files of two versions."""
@@ -338,23 +339,20 @@ class Mark:
         position = bisect_left(self._stamps, stamp)
         return position < len(self._stamps) and self._stamps[position] == stamp
 
-    def write_checked(self, folder_fd: int, name: str, target_name: str, tries: int = 1) -> None:
+    def write_checked(self, folder_fd: int, name: str, target_name: str) -> None:
         """`write`, for files that are as the mark has them at this moment. The ctime is taken from
-        their disk, whose clock may be another machine's. Each of the `tries` for a single file
-        allows four times as long for the write."""
+        their disk, whose clock may be another machine's."""
         status = os.lstat(name, dir_fd=folder_fd)
         times = status.st_atime_ns, status.st_mtime_ns
         is_kept(lambda: os.utime(name, ns=times, dir_fd=folder_fd, follow_symlinks=False))
-        is_file = not stat.S_ISDIR(status.st_mode)
-        for number in range(tries):
-            changed_ns = os.lstat(name, dir_fd=folder_fd).st_ctime_ns
-            changed_ns += is_file * _AHEAD_NS * 4**number
+        for ahead_ns in (0,) if stat.S_ISDIR(status.st_mode) else _AHEAD_NS:
+            changed_ns = os.lstat(name, dir_fd=folder_fd).st_ctime_ns + ahead_ns
             self.record = self.record._replace(changed_ns=str(changed_ns))
             self.write(folder_fd, name, target_name)
             if os.lstat(name, dir_fd=folder_fd).st_ctime_ns <= changed_ns:
                 break
-        if is_file:
-            time.sleep(_AHEAD_NS / 1e9)  # so that a later edit has a later ctime
+        if ahead_ns:
+            time.sleep(ahead_ns / 1e9)  # so that a later edit has a later ctime
 
     def write(self, folder_fd: int, name: str, target_name: str) -> None:
         """Mark the file or folder `name`, which has or will have the name `target_name`. Raises
