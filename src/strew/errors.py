@@ -15,6 +15,8 @@ somebody typed, also what may be a key or a token.
 import re
 from typing import Any, ClassVar, Final
 
+from strew.regexes import regex
+
 HIDDEN: Final = "***"
 
 QUOTED_MAX_CHARS: Final = 80
@@ -25,7 +27,7 @@ MANUAL: Final = "share/doc/strew"
 _CHECKED_CHARS_MAX: Final = 4096
 """The longest path, and longer than any URL with a password."""
 
-_CREDENTIALS = re.compile(
+_CREDENTIALS = regex(
     # user:password@ in a URL, or a token in place of both. A password may have a / that should have
     # been written %2F, but in //host:8080/path@1 nothing is secret.
     r"(?P<url>//|\w:/(?!/))"
@@ -39,7 +41,7 @@ _CREDENTIALS = re.compile(
 _BREAK = r"(?:[\s>=]|\\{1,2}[nrt]?|%[0-3][0-9A-Fa-f]){1,20}"
 """What a terminal, a mail program, `repr` or a URL puts into a long word."""
 
-_TICKET = re.compile(
+_TICKET = regex(
     # The prefix, however its + was written. Without a prefix, the version byte or the length and
     # the mixed case of base64 show a ticket.
     r"(?:(?P<label>(?i:ticket)(?:\+|%(?:25){0,3}2[Bb]|&\#43;|\\u002[Bb]))"
@@ -51,10 +53,10 @@ _TICKET = re.compile(
     re.ASCII,
 )
 
-_SCHEME = re.compile(r"[a-z][a-z0-9+.-]{0,20}:?/{1,2}", re.IGNORECASE)
-_HOST_AND_PORT = re.compile(r"[^\s:/]+:[0-9]{1,5}/")
-_ONE_WORD = re.compile(r"[\w+=.:-]+", re.ASCII)
-_LONG_WORD = re.compile(r"[0-9a-z]{24}|[0-9a-z]{16}[.][\w-]{30}", re.IGNORECASE)
+_SCHEME = regex(r"[a-z][a-z0-9+.-]{0,20}:?/{1,2}", re.IGNORECASE)
+_HOST_AND_PORT = regex(r"[^\s:/]+:[0-9]{1,5}/")
+_ONE_WORD = regex(r"[\w+=.:-]+", re.ASCII)
+_LONG_WORD = regex(r"[0-9a-z]{24}|[0-9a-z]{16}[.][\w-]{30}", re.IGNORECASE)
 _KEY_CHARS_MIN = 32
 _PADDING = "\ufeff \t\r\n"
 

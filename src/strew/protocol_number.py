@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import strew
 from strew.errors import ProtocolError
+from strew.regexes import regex
 
 PROTOCOL: Final = 2
 """The number of all that passes between processes: links, HTTP, datagrams and the orders of cp."""
@@ -18,7 +19,7 @@ PROTOCOL: Final = 2
 HEADER: Final = "Strew-Protocol"
 """The header with the `Build.text` of its sender, in strew's requests and in their responses."""
 
-_TEXT: Final = re.compile(r"([0-9]{1,4}) ([A-Za-z0-9._+-]{0,64})", re.ASCII)
+_TEXT: Final = regex(r"([0-9]{1,4}) ([A-Za-z0-9._+-]{0,64})", re.ASCII)
 
 
 class Build(NamedTuple):

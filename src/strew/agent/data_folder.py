@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -17,6 +16,7 @@ from strew.api.server.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
+from strew.regexes import regex
 from strew.security.audit import AuditLog
 from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
 from strew.security.certificates.keyring import Keyring
@@ -36,7 +36,7 @@ if TYPE_CHECKING:  # its driver is an extra
     from strew.tracker.service import Tracker
 
 PEER_ID_FILE = "node.id"
-_PEER_ID = re.compile("[0-9a-f]{32}")
+_PEER_ID = regex("[0-9a-f]{32}")
 
 TRACKER_FILE = "tracker.sqlite"
 

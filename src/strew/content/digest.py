@@ -9,6 +9,7 @@ from typing import NewType
 from blake3 import blake3
 
 from strew.errors import UsageError
+from strew.regexes import regex
 
 Digest = NewType("Digest", bytes)
 """32 bytes: BLAKE3-256 of a chunk."""
@@ -18,7 +19,7 @@ ArtifactId = NewType("ArtifactId", str)
 
 DIGEST_BYTES = 32
 ARTIFACT_ID_PREFIX = "blake3:"
-_ARTIFACT_ID = re.compile(r"blake3:[0-9a-f]{64}", re.ASCII)
+_ARTIFACT_ID = regex(r"blake3:[0-9a-f]{64}", re.ASCII)
 _ID_TEXT_CHARS_SHOWN = 80
 """A wrong id is quoted in the error only up to this length: it may be a whole pasted file."""
 

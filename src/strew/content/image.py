@@ -12,6 +12,7 @@ from msgspec.structs import astuple
 
 from strew.content.reference import LATEST, PORT_MAX
 from strew.errors import NotFoundError, ProtocolError, UsageError, quoted
+from strew.regexes import regex
 
 DOCKER_HUB = "docker.io"
 """The registry of names that have none."""
@@ -62,17 +63,17 @@ _ARCHITECTURES = {
 
 _DOCKER_HUB_HOST = "registry-1.docker.io"
 _DOCKER_HUB_NAMES = frozenset((_DOCKER_HUB_HOST, "index.docker.io", "registry.hub.docker.com"))
-_REGISTRY = re.compile(
+_REGISTRY = regex(
     r"(?P<host>[a-z0-9_][a-z0-9_.-]{0,252}|\[[0-9a-f:.]{2,45}\])(?::(?P<port>[0-9]{1,5}))?"
 )
-_SOURCE = re.compile(
+_SOURCE = regex(
     r"(?:(?P<scheme>(?i:https?))://)?(?P<host>[^/]+)(?P<path>(?:/[\w~-][\w.~-]{0,99}){0,16})/*",
     re.ASCII,
 )
 _PART = r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*"
-_REPOSITORY = re.compile(rf"{_PART}(?:/{_PART})*")
-_TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
-_DIGEST = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}")
+_REPOSITORY = regex(rf"{_PART}(?:/{_PART})*")
+_TAG = regex(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
+_DIGEST = regex(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}")
 
 
 class Repository(NamedTuple):

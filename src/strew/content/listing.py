@@ -22,6 +22,7 @@ import msgspec
 
 from strew.content import paths
 from strew.errors import IntegrityError, UsageError
+from strew.regexes import regex
 
 Kind = Literal["file", "dir", "link", "hard"]
 """The kind of an entry. `hard` is another name of a file that stands before it."""
@@ -68,7 +69,7 @@ ATTRIBUTES_BYTES_MAX = 65_536
 
 MODE_MASK = 0o7777
 
-_USUAL_PATH = re.compile(r"(.*/|)[\w-][\w.-]{0,200}", re.ASCII)
+_USUAL_PATH = regex(r"(.*/|)[\w-][\w.-]{0,200}", re.ASCII)
 """A folder, and a name that breaks no rule."""
 
 _LETTERS: dict[Kind, int] = {"file": ord("f"), "dir": ord("d"), "link": ord("l"), "hard": ord("h")}

@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 
 from strew.content.reference import REFERENCE_CHARS_MAX
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
 PATTERN_CHARS_MAX = REFERENCE_CHARS_MAX
 
@@ -17,9 +18,9 @@ _LETTERS = r"[A-Za-z0-9._/*?\[\]!-]*"
 PATTERN_PATTERN = rf"^{_LETTERS}(:{_LETTERS})?\Z"
 """The letters that patterns are made of: those of references, and the wild ones."""
 
-_PATTERN = re.compile(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
+_PATTERN = regex(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
 
-_WILD = re.compile(r"[*?]|\[[^\]]*\]")
+_WILD = regex(r"[*?]|\[[^\]]*\]")
 
 
 def parse_pattern(text: str) -> str:

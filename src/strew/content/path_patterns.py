@@ -21,15 +21,16 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from strew.errors import UsageError
+from strew.regexes import regex
 
 PATTERN_CHARS_MAX: Final = 1024
 
 _CLASS: Final = r"\[:[^\]]*:\]"
 _SET: Final = rf"\[(?:[!^]|(?![!^]))(?:\]|(?!\]))(?:{_CLASS}|\\.|(?!{_CLASS})[^\]\\])*\]"
-_SET_OR_ESCAPE = re.compile(rf"\\.|{_SET}", re.DOTALL)
-_TOKEN = re.compile(rf"\\.|{_SET}|\*+|.", re.DOTALL)
-_MEMBER = re.compile(r"\[:([^\]]*):\]|(\\.|.)(?:-(\[:|\\.|.))?", re.DOTALL)
-_BRACES = re.compile(r"\{([^{},]*,[^{}]*)\}")
+_SET_OR_ESCAPE = regex(rf"\\.|{_SET}", re.DOTALL)
+_TOKEN = regex(rf"\\.|{_SET}|\*+|.", re.DOTALL)
+_MEMBER = regex(r"\[:([^\]]*):\]|(\\.|.)(?:-(\[:|\\.|.))?", re.DOTALL)
+_BRACES = regex(r"\{([^{},]*,[^{}]*)\}")
 
 _CLASSES: Final = {
     "alnum": "0-9A-Za-z",

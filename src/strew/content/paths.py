@@ -7,6 +7,8 @@ is the publisher's mistake when a manifest is built and a peer's fault when one 
 import re
 import unicodedata
 
+from strew.regexes import regex
+
 COMPONENT_BYTES_MAX = 255
 """NAME_MAX of the file systems in use."""
 
@@ -27,19 +29,19 @@ opened from its parent, so depth costs time."""
 
 # Controls and separators would forge log and terminal lines; bidi marks would show another name.
 _FORBIDDEN_TEXT = r"\\\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069"
-_FORBIDDEN = re.compile(f"[{_FORBIDDEN_TEXT}]")
+_FORBIDDEN = regex(f"[{_FORBIDDEN_TEXT}]")
 NAME_PATTERN = rf"^(?![.]{{1,2}}\Z)[^/{_FORBIDDEN_TEXT}]*\Z"
 """What `broken_name_rule` says of the letters of a name, for messages that carry one or none."""
 
-_SURROGATE = re.compile("[\ud800-\udfff]")
+_SURROGATE = regex("[\ud800-\udfff]")
 
-_USUAL_PATH = re.compile(r"[\w-][\w.-]{0,200}(?:/[\w-][\w.-]{0,200}){0,31}", re.ASCII)
+_USUAL_PATH = regex(r"[\w-][\w.-]{0,200}(?:/[\w-][\w.-]{0,200}){0,31}", re.ASCII)
 """Most paths. They break no rule if they are short enough, which saves checking each rule."""
 
 ASIDE_FOLDER = ".before-strew"
 """The folder in which `strew get` and `strew cp` keep the files that they replace."""
 
-_STREWS = re.compile(
+_STREWS = regex(
     r"\.strew-.+-[0-9a-f]+\.(part|have|mark|old|kept)|\.strew-[0-9]+\.new|\..+\.strew-turn"
     r"|\.before-strew(-[0-9]+)?",
     re.DOTALL,

@@ -18,12 +18,13 @@ from typing import NamedTuple
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, parse_artifact_id
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
 LINK_PREFIX = "strew://"
 
 TICKET_PREFIX = "ticket+"
 """No name contains a plus sign, so no other reference begins like a ticket of `strew share`."""
-TICKET_START = re.compile(r"[\s\ufeff\"'`<>«‘“„]*ticket(?:\+|%2B)", re.IGNORECASE)
+TICKET_START = regex(r"[\s\ufeff\"'`<>«‘“„]*ticket(?:\+|%2B)", re.IGNORECASE)
 """The prefix as it arrives from a chat, a mail or a URL."""
 
 LATEST = "latest"
@@ -76,15 +77,15 @@ REFERENCE_PATTERN = (
 )
 """What `parse_name` takes with its tag written out, for messages that carry names."""
 
-_WORD = re.compile(_WORD_PATTERN, re.ASCII)
-_HOST = re.compile(
+_WORD = regex(_WORD_PATTERN, re.ASCII)
+_HOST = regex(
     r"[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*",
     re.ASCII,
 )
-_IPV6 = re.compile(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?", re.ASCII)
-_SECRET = re.compile(r"([a-z][.])?[0-9a-fA-F]{48,}|[0-9a-f]{16}[.][\w-]{40,}", re.ASCII)
+_IPV6 = regex(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?", re.ASCII)
+_SECRET = regex(r"([a-z][.])?[0-9a-fA-F]{48,}|[0-9a-f]{16}[.][\w-]{40,}", re.ASCII)
 """A fleet key or a token, also with a few characters missing. Both have the form of a host name."""
-_SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+_SCHEME = regex(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _FORMS = "write NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG"
 _ALPHABET = "use ASCII letters, digits and . _ -, a letter or digit first"
 

@@ -13,7 +13,6 @@ import ctypes
 import errno
 import functools
 import os
-import re
 import stat
 import struct
 import subprocess
@@ -21,6 +20,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from strew.regexes import regex
 from strew.store.system.folders import OPEN_SAFELY, open_folder, walk
 from strew.store.system.mounts import Mount, mounts
 from strew.store.system.posix import libc
@@ -38,7 +38,7 @@ _OPEN_FOLDER = 0o755
 
 _COMPARED_BYTES = 4096
 
-_OVERLAY_NAME = re.compile(r"strew-([0-9a-f]+)-[0-9a-f]+-[0-9a-f]+")
+_OVERLAY_NAME = regex(r"strew-([0-9a-f]+)-[0-9a-f]+-[0-9a-f]+")
 """The name of the folder above the files, their device, and their fingerprint."""
 
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from strew.regexes import regex
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private
 from strew.telemetry.bound import ratio_of
@@ -27,7 +28,7 @@ _ONCE_OPEN = (
 
 UNLOCKED = "unlocked.json"
 
-_LOCKED_TOKENS = re.compile(rb'"version"\s*:\s*4\b')
+_LOCKED_TOKENS = regex(rb'"version"\s*:\s*4\b')
 
 
 class _Tokens(msgspec.Struct):

@@ -9,7 +9,6 @@ to the hub as they are, and never with this machine's token.
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
@@ -39,6 +38,7 @@ from strew.mirrors.sources.hub.repositories import (
     Repositories,
     checked_path,
 )
+from strew.regexes import regex
 from strew.security.fleet_key import bearer_of
 
 PATHS_BYTES_MAX = 1 << 20
@@ -54,11 +54,11 @@ _WHAT = "revision|tree|refs|paths-info|xet-read-token"
 _UNCACHED = "auth-check|discussions|likers|lfs-files"
 """What may follow a repository without an owner, and would be taken for its name."""
 
-_API = re.compile(
+_API = regex(
     rf"api/(?P<kind>{'|'.join(KINDS)})/(?P<id>[^/]+(?:/(?!(?:{_WHAT}|{_UNCACHED})(?:/|$))[^/]+)?)"
     rf"(?:/(?P<below>(?:{_WHAT})(?:/.*)?))?"
 )
-_FILE = re.compile(
+_FILE = regex(
     rf"(?:(?P<kind>{'|'.join(KINDS[1:])})/)?(?P<id>[^/]+(?:/(?!resolve/)[^/]+)?)"
     r"/resolve/(?P<revision>[^/]+)/(?P<path>.+)"
 )

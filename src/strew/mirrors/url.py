@@ -59,6 +59,7 @@ from strew.mirrors.sources.reading.description import VERSION_CHARS, Description
 from strew.mirrors.sources.reading.prefetch import Pieces
 from strew.mirrors.sources.reading.retries import BRIEF, ONCE, SourceRefused, is_outage
 from strew.mirrors.sources.reading.source import Source
+from strew.regexes import regex
 from strew.tasks import in_thread
 
 PREFIX = "/url/"
@@ -69,9 +70,9 @@ REMEMBERED_MAX = 4000
 SELECTIONS_MAX = 4
 """How often a request may begin anew because the source names further headers in Vary."""
 
-_URL = re.compile(r"(https?)(?::|%3A)/+([^/?]*)(.*)", re.IGNORECASE | re.DOTALL)
-_ALL_QUOTED = re.compile(r"https?(?::|%3A)%2F", re.IGNORECASE)
-_QUOTED_IN_HOST = re.compile(r"%(?:3A|40|5B|5D)", re.IGNORECASE)
+_URL = regex(r"(https?)(?::|%3A)/+([^/?]*)(.*)", re.IGNORECASE | re.DOTALL)
+_ALL_QUOTED = regex(r"https?(?::|%3A)%2F", re.IGNORECASE)
+_QUOTED_IN_HOST = regex(r"%(?:3A|40|5B|5D)", re.IGNORECASE)
 
 _log = Logger(__name__)
 

@@ -9,8 +9,10 @@ more; and a node that fetches nothing bans for a short time only.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Ban, PeerId
@@ -48,8 +50,7 @@ REASON_CHARS_MAX = 256
 """Length of a ban's reason: one line."""
 
 
-@dataclass(frozen=True, slots=True)
-class BannedPeer:
+class BannedPeer(Struct, frozen=True):
     """The ban of one peer."""
 
     ban: Ban

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
@@ -48,8 +49,7 @@ Address = tuple[str, int]
 """Host and port."""
 
 
-@dataclass(slots=True)
-class KnownPeer:
+class KnownPeer(Struct):
     """An address that was named for an artifact. `id` is empty while only the address is known.
 
     `seed`: it is said to have everything. `postponed`: it was due, and enough peers were connected.
@@ -75,8 +75,7 @@ class KnownPeer:
         return self.lost_s + REDIAL.pause_s(self.losses)
 
 
-@dataclass(slots=True)
-class OpenLink:
+class OpenLink(Struct):
     """An open link to a peer. `port` is 0 if the peer does not listen."""
 
     host: str

@@ -10,7 +10,8 @@ comes before a random moment, the node asks a machine that gossip named.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
@@ -86,8 +87,7 @@ class Withdrawn(Action, frozen=True):
     publication: Publication
 
 
-@dataclass(slots=True)
-class Pending:
+class Pending(Struct):
     """One publication. From `due_s` on it is fetched from `holder`."""
 
     publication: Publication

@@ -46,6 +46,7 @@ from strew.protocol.records import (
     Withdrawal,
 )
 from strew.protocol.tags import KEY_BYTES, Mark, MarkKind, SavedTags, Tags
+from strew.regexes import regex
 
 NOTHING: Final = ArtifactId("blake3:" + "0" * 64)
 """The artifact of all records but withdrawals."""
@@ -72,12 +73,12 @@ _REFERENCES: Final[dict[type, str]] = {
 
 _REVOKED: Final = "revoked"
 _FOR_GOOD: Final = "for good"
-_USED: Final = re.compile(r"used ([0-9]{1,9})")
-_INCARNATION: Final = re.compile(r"incarnation ([0-9]{1,19})")
-_ADDRESS: Final = re.compile(r"at ([\w.:%-]{1,240}) ([1-9][0-9]{0,4})", re.ASCII)
-_SUCCESSOR: Final = re.compile(r"replaced by (\S+) ([0-9]{1,19})")
+_USED: Final = regex(r"used ([0-9]{1,9})")
+_INCARNATION: Final = regex(r"incarnation ([0-9]{1,19})")
+_ADDRESS: Final = regex(r"at ([\w.:%-]{1,240}) ([1-9][0-9]{0,4})", re.ASCII)
+_SUCCESSOR: Final = regex(r"replaced by (\S+) ([0-9]{1,19})")
 
-_HISTORY_REFERENCE: Final = re.compile(r"(.*):strew[.]history(?:[.]([0-9]))?")
+_HISTORY_REFERENCE: Final = regex(r"(.*):strew[.]history(?:[.]([0-9]))?")
 
 _RESULTS: Final[tuple[Result, ...]] = ("unknown", "succeeded", "failed")
 
@@ -90,7 +91,7 @@ _STAGING, _TRIAL = 1, 2
 HISTORY_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
 """A saved history: its flags, and its entries in base64, the oldest first."""
 
-_HISTORY: Final = re.compile(HISTORY_PATTERN)
+_HISTORY: Final = regex(HISTORY_PATTERN)
 
 TAGS_FORMAT: Final = "t1."
 
@@ -114,7 +115,7 @@ _ACTIONS: Final[dict[str, Action]] = {
 }
 _LETTERS: Final = {action: letter for letter, action in _ACTIONS.items()}
 
-_CHANGE: Final = re.compile(
+_CHANGE: Final = regex(
     rf"([pabr]),([0-9]{{1,11}}),([0-9a-f]{{{ID_DIGITS}}}),([\w.-]{{0,128}}),"
     r"([0-9a-f]{16}|),([\w.@-]{0,32}),([\w.:%-]{0,45})(?: =([\w.-]{1,128}))?",
     re.ASCII,

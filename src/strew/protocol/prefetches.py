@@ -31,6 +31,7 @@ from strew.errors import DeniedError
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.releases import applies_to, is_pointer
 from strew.protocol.zones import canonical, levels_of
+from strew.regexes import regex
 
 PREFIX = "strew.image"
 
@@ -56,12 +57,12 @@ _WIDER_MAX = 5
 """Wider zones that a mirror announces, the widest ones. More do not fit into these characters."""
 
 _GROUP = r"strew\.image(?:\.zone-(?P<zone>[\w-]+))?(?:\.wave-(?P<wave>[\w-]+))?"
-_NAME = re.compile(rf"{_GROUP}/", re.ASCII)
-_PATTERN = re.compile(rf"{_GROUP}\.node-(?P<number>[0-9]{{4}}):\*", re.ASCII)
-_WIDER = re.compile(r"strew\.image\.in((?:-[0-9a-f]{6})+):\*")
-_FILE = re.compile(r"strew\.image\.[0-9a-f]{32}\.([0-9]{1,18})")
+_NAME = regex(rf"{_GROUP}/", re.ASCII)
+_PATTERN = regex(rf"{_GROUP}\.node-(?P<number>[0-9]{{4}}):\*", re.ASCII)
+_WIDER = regex(r"strew\.image\.in((?:-[0-9a-f]{6})+):\*")
+_FILE = regex(r"strew\.image\.[0-9a-f]{32}\.([0-9]{1,18})")
 _WORD = r"[A-Za-z0-9](?:[\w-]|\.(?!\.))*"
-_PATH = re.compile(rf"{_WORD}(?:/{_WORD})*", re.ASCII)
+_PATH = regex(rf"{_WORD}(?:/{_WORD})*", re.ASCII)
 
 
 class Prefetch(msgspec.Struct, frozen=True):

@@ -32,6 +32,7 @@ from strew.protocol.publication import (
     is_withdrawn,
     rank,
 )
+from strew.regexes import regex
 
 CURRENT = "current"
 PREVIOUS = "previous"
@@ -55,7 +56,7 @@ VOLUMES_MAX = 256
 WAVE_LABEL = "wave"
 """The label that defines a machine's wave."""
 
-_POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII)
+_POINTER = regex(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII)
 
 ReleaseState = Literal["running", "done", "failed"]
 """State of the hook that runs after an activation; `done` if there is none."""

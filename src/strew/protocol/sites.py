@@ -20,7 +20,8 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.protocol.messages import (
     Action,
@@ -49,8 +50,7 @@ APART_S = 3600.0
 """How long a slow link into a site or a zone is remembered. Then streams are tried again."""
 
 
-@dataclass(slots=True)
-class _Link:
+class _Link(Struct):
     zone: str
     host: str
     rtt_s: float

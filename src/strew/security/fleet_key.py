@@ -7,17 +7,17 @@ parts never give the same input.
 
 import hashlib
 import hmac
-import re
 from dataclasses import dataclass, field
 from enum import IntEnum
 
 from strew.errors import ConfigurationError
+from strew.regexes import regex
 
 SECRET_BYTES = 32
 """256 bits, the security level of HMAC-SHA256."""
 
 _DOMAIN = b"strew fleet 1"
-_SECRET_TEXT = re.compile(r"[0-9a-f]{64}\Z")
+_SECRET_TEXT = regex(r"[0-9a-f]{64}\Z")
 _HOW_TO_MAKE = "use the key of this fleet; 'openssl rand -hex 32' makes one for a new fleet"
 
 

@@ -21,6 +21,7 @@ from typing import Any, Literal
 import msgspec
 
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
+from strew.regexes import regex
 from strew.security.certificates.own import has_enrolled
 from strew.settings.hub import ENDPOINT, hub_in
 from strew.settings.keys import IGNORED, KEYS, RATE_BOTH, SETTINGS
@@ -59,7 +60,7 @@ _SECRETS = {"fleet-key": read_fleet_key, "state": read_database}
 _NEVER_EMPTY = ("at", "trust")
 """Lists that an empty flag must not clear. Without them, more publishers are trusted."""
 
-_PRINTED = re.compile("[\u00a0\u2018\u2019\u201c\u201d\u201e]")
+_PRINTED = regex("[\u00a0\u2018\u2019\u201c\u201d\u201e]")
 """Spaces and quotes inserted by word processors and web pages."""
 
 AUTHORITY_FILE = "authority.key"

@@ -5,14 +5,15 @@ from typing import NamedTuple
 
 from strew.content.name_patterns import matches, parse_pattern
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
-_WITH_PATTERN = re.compile(r"([^\s:]+(?::[^\s:]+)?):\s+(\S.*)", re.DOTALL)
+_WITH_PATTERN = regex(r"([^\s:]+(?::[^\s:]+)?):\s+(\S.*)", re.DOTALL)
 """`app:*: systemctl reload app`: a pattern of names, then a command line."""
 
 
 SHELL = "/bin/sh"
 
-_ERROR_PREFIX = re.compile(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNORECASE)
+_ERROR_PREFIX = regex(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNORECASE)
 """What a shell puts before an error."""
 
 

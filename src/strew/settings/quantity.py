@@ -13,6 +13,7 @@ from fractions import Fraction
 from strew.content.sizes import DiskShare
 from strew.content.sizes import format_size as format_size
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
 KIB = 1024
 MIB = 1024**2
@@ -27,7 +28,7 @@ DURATION_MAX_S = 10 * 365 * 86_400
 
 UNLIMITED = "unlimited"
 
-_UNIT = re.compile(r"([kmgt]?)(i?)(bits?|bytes?|b|)(ps)?", re.ASCII | re.IGNORECASE)
+_UNIT = regex(r"([kmgt]?)(i?)(bits?|bytes?|b|)(ps)?", re.ASCII | re.IGNORECASE)
 """Prefix, whether it is 1024-based, bits or bytes, and whether it is marked as a rate."""
 
 _DURATION_UNITS_S: dict[str, Fraction] = {
@@ -42,10 +43,10 @@ _DURATION_UNITS_S: dict[str, Fraction] = {
 _NUMBER_MAX_CHARS = 24
 """Enough for the largest number of bytes with decimals."""
 
-_NUMBER_AND_UNIT = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?([A-Za-z]*)", re.ASCII)
-_DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?([a-z]+)", re.ASCII)
-_SHARE = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?(?:%|percent)", re.ASCII | re.IGNORECASE)
-_PER_SECOND = re.compile(r"[ ]?/[ ]?(s|sec|second)$", re.IGNORECASE)
+_NUMBER_AND_UNIT = regex(r"([0-9]+(?:\.[0-9]+)?)[ ]?([A-Za-z]*)", re.ASCII)
+_DURATION_PART = regex(r"([0-9]+(?:\.[0-9]+)?)[ ]?([a-z]+)", re.ASCII)
+_SHARE = regex(r"([0-9]+(?:\.[0-9]+)?)[ ]?(?:%|percent)", re.ASCII | re.IGNORECASE)
+_PER_SECOND = regex(r"[ ]?/[ ]?(s|sec|second)$", re.IGNORECASE)
 
 _SIZE_HINT = "for example 256M (1024-based bytes), 256MB (10^6)"
 _SHARE_HINT = "for example 20GB, or 20% of the disk"

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from strew.errors import ConfigurationError, UsageError
+from strew.regexes import regex
 from strew.security.access.tokens import is_token, parse_token
 from strew.settings.setting import parse_database
 from strew.store.system.textfile import decode_text, expanded
@@ -22,16 +23,16 @@ FLEET_KEY_DIGITS: Final = 64
 
 _KEY_HINT: Final = "give the whole key that the fleet was set up with, or use a token in its place"
 
-_HEX_KEY = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
+_HEX_KEY = regex(r"[0-9a-fA-F]{64}", re.ASCII)
 _AROUND: Final = " \t\r\n\"'\u00a0\u200b\u2018\u2019\u201c\u201d\ufeff"
 """Quotes stay when Docker reads --env-file; the others come with copied text."""
 
-_FILE_NAME = re.compile(
+_FILE_NAME = regex(
     r"(?:~|\$\{?\w+\}?|\.{0,2})/[^@:]*|[\w.-]+\.(?:key|token|pem|txt|url|conf)", re.ASCII
 )
 """What is repeated in an error as the name of a file."""
 
-_RANDOM = re.compile(r"(?=[^/]*[0-9])(?=[^/]*[A-Za-z])[0-9A-Za-z+=_-]{20}")
+_RANDOM = regex(r"(?=[^/]*[0-9])(?=[^/]*[A-Za-z])[0-9A-Za-z+=_-]{20}")
 """A part of a key, which can begin with a slash if it is in Base64."""
 
 

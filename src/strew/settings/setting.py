@@ -17,6 +17,7 @@ from strew.content.image import parse_image, parse_registry, parse_source, sourc
 from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.labels import LabelText
+from strew.regexes import regex
 from strew.settings.quantity import UNLIMITED, exact_size, parse_size
 from strew.settings.timetable import Timetable
 from strew.store.system.textfile import expanded
@@ -29,11 +30,11 @@ AUTO = "auto"
 HOST_MAX_CHARS = 253
 """The limit of DNS (RFC 1035, section 2.3.4)."""
 
-_HOST_NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*\.?", re.ASCII)
+_HOST_NAME = regex(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*\.?", re.ASCII)
 
 EVERY_CARD = "0.0.0.0"
 
-_PORT = re.compile(r":([^:,\]]*)(?=,|\Z)")
+_PORT = regex(r":([^:,\]]*)(?=,|\Z)")
 """The port of each host in HOST:PORT,[IPV6]:PORT."""
 
 _YES = ("yes", "true", "on", "1")

@@ -15,21 +15,22 @@ from dataclasses import dataclass, field
 
 from strew import clocks
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 from strew.settings.quantity import UNLIMITED, parse_rate
 
 DAY_MINUTES = 24 * 60
 
 WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 
-_BEFORE_ENTRY = re.compile(r"[\s;]+(?=(?:[A-Za-z]+-)?[0-9]+:)", re.ASCII)
+_BEFORE_ENTRY = regex(r"[\s;]+(?=(?:[A-Za-z]+-)?[0-9]+:)", re.ASCII)
 """A rate may have a space of its own, as in `20 Mbit`."""
 
-_ENTRY = re.compile(r"(?:([a-z]+)-)?([0-9]{1,2}):([0-9]{2}) ?, ?([^:]+)", re.ASCII | re.IGNORECASE)
+_ENTRY = regex(r"(?:([a-z]+)-)?([0-9]{1,2}):([0-9]{2}) ?, ?([^:]+)", re.ASCII | re.IGNORECASE)
 
-_UP_AND_DOWN = re.compile(r"(?:.*, ?)?(?:off|[0-9.]+[a-z]*):(?:off|[0-9.]+[a-z]*)", re.IGNORECASE)
+_UP_AND_DOWN = regex(r"(?:.*, ?)?(?:off|[0-9.]+[a-z]*):(?:off|[0-9.]+[a-z]*)", re.IGNORECASE)
 """rclone's pair of an upload and a download rate, alone or in an entry."""
 
-_TIME = re.compile(r"[0-9]{1,2}:[0-9]{2}")
+_TIME = regex(r"[0-9]{1,2}:[0-9]{2}")
 
 _HINT = "for example '08:00,20Mbit 18:00,unlimited', or with weekdays: Sat-00:00,100Mbit"
 

@@ -64,6 +64,7 @@ from strew.protocol.releases import (
     is_pointer,
 )
 from strew.protocol.tags import Meaning
+from strew.regexes import regex
 from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
 from strew.store.system.saved import NeededFile, SavedFile
@@ -96,7 +97,7 @@ TAG_WITHIN_S = 3.0
 """How long a hook waits for the records that say which tag a pointer means. Lower: it may run with
 an earlier tag of the files, and then again; higher: it starts later if no such record comes."""
 
-_POINTS_ELSEWHERE = re.compile(r"\s*(?:see|try|run|for more|hint:)\s", re.IGNORECASE)
+_POINTS_ELSEWHERE = regex(r"\s*(?:see|try|run|for more|hint:)\s", re.IGNORECASE)
 """Lines with which programs end after the cause, such as systemctl's "See system logs"."""
 
 _log = Logger(__name__)

@@ -15,6 +15,7 @@ from strew.agent.fleet.reach import Reach
 from strew.agent.observe.own_certificate import OwnCertificate
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
 from strew.protocol.publication import reason_text
+from strew.regexes import regex
 from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -22,7 +23,7 @@ from strew.tasks import in_detached_thread
 if TYPE_CHECKING:
     from strew.agent.observe.image_pulls import ImagePulls
 
-_ODD: Final = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
+_ODD: Final = regex(r"[^A-Za-z0-9._+-]", re.ASCII)
 
 
 class ThisMachine:

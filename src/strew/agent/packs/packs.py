@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from strew.agent.artifacts.running.transfer import Transfer
 from strew.agent.driver import Driver
@@ -66,8 +67,7 @@ class RecordKey(NamedTuple):
     base: int
 
 
-@dataclass(slots=True, eq=False)
-class Pack:
+class Pack(Struct, eq=False):
     """The packing of one artifact on this node."""
 
     manifest: Manifest

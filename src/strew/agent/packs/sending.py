@@ -11,11 +11,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from strew.agent.driver import Driver
 from strew.agent.links.runs import pieces_of
@@ -45,8 +44,7 @@ PROBES_MAX = 2
 more, a patch of a few percent would be much longer."""
 
 
-@dataclass(slots=True, eq=False)
-class _Waiting:
+class _Waiting(Struct, eq=False):
     """A chunk that is sent when `making` is done, and all chunks before it were sent."""
 
     manifest: Manifest

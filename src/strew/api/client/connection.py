@@ -26,6 +26,7 @@ from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import STOPPING, ProtocolError, StrewError, UnavailableError
 from strew.protocol.addresses import is_dialable
 from strew.protocol_number import HEADER, OWN, require_protocol
+from strew.regexes import regex
 from strew.security.certificates.refusals import refusal
 
 CONNECT_WITHIN_S = 5.0
@@ -48,7 +49,7 @@ TRIES_MAX = 12
 """Tries of one request: it may need another credential, salt or Host header."""
 
 
-_LOCATION = re.compile(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1,5})/", re.ASCII)
+_LOCATION = regex(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1,5})/", re.ASCII)
 
 
 class NoAnswerError(UnavailableError):

@@ -48,6 +48,7 @@ from strew.net.encryption.scratch import PIECE_BYTES
 from strew.net.encryption.secured import SecuredTransport
 from strew.net.sockets.limits import ByteRate
 from strew.protocol.addresses import is_same_machine
+from strew.regexes import regex
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
 from strew.store.system.identity import Identity, stamp_of
@@ -386,7 +387,7 @@ def _entry_of(manifest: Manifest, path: str) -> int:
     raise NotFoundError(f"{path!r} is not a file of this artifact", hint="see `strew show`")
 
 
-_ONE_RANGE = re.compile(r"bytes=[ \t]*([0-9]*)-([0-9]*)[ \t]*", re.ASCII | re.IGNORECASE)
+_ONE_RANGE = regex(r"bytes=[ \t]*([0-9]*)-([0-9]*)[ \t]*", re.ASCII | re.IGNORECASE)
 
 DIGITS_MAX = 18
 """The most digits of a position, which is more than any file needs. Python refuses to parse numbers

@@ -16,13 +16,13 @@ import ipaddress
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 from aiohttp import hdrs, web
+from msgspec import Struct, field
 
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
@@ -57,6 +57,7 @@ from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.protocol.records import Forgetting
 from strew.protocol_number import Build, MismatchError
+from strew.regexes import regex
 from strew.security.access.budgets import Budgets
 from strew.security.access.confinement import OPERATIONS, Confinement
 from strew.security.access.links import LINK, maker_in
@@ -124,12 +125,11 @@ _FAULTS: Final[dict[Fault, tuple[str, str]]] = {
 
 _BY_CERTIFICATE: Final = (Role.GUEST, Role.NODE)
 
-_PORT = re.compile(r"[0-9]{1,5}", re.ASCII)
+_PORT = regex(r"[0-9]{1,5}", re.ASCII)
 _log = Logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Guard:
+class Guard(Struct, frozen=True):
     """Access rules of a process besides its certificates.
 
     `vault` has its tokens and `audit` its audit log; processes that live for one transfer have

@@ -7,7 +7,6 @@ handlers read and clients decode; here is one sentence for each operation. The f
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -81,6 +80,7 @@ from strew.api.formats.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.publication import Publication
+from strew.regexes import regex
 from strew.security.access.joining import (
     ChallengeAnswer,
     ChallengeRequest,
@@ -126,7 +126,7 @@ _PARTS: Final[dict[str, Schema]] = {
 
 _BY_BEARER: Final = (Role.READ, Role.PUBLISH, Role.ADMIN, Pass.FILES)
 
-_TEMPLATE = re.compile(r"\{(\w+)(?::[^{}]*)?\}")
+_TEMPLATE = regex(r"\{(\w+)(?::[^{}]*)?\}")
 """A part of a path, with the rule that only the router needs."""
 
 

@@ -25,11 +25,12 @@ from strew.discovery.gossip.protocol import is_unicast
 from strew.errors import ProtocolError
 from strew.protocol.publication import HostText, PatternText, PeerText, Port, ZoneText
 from strew.protocol_number import HEADER, PROTOCOL, UNNUMBERED, Build, build_in
+from strew.regexes import regex
 from strew.security.access.routes import PLAIN, Pass, Route
 from strew.security.certificates.identity import CERTIFIED, require_certified
 from strew.security.fleet_key import bearer_of
 
-_AIOHTTP: Final = re.compile(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
+_AIOHTTP: Final = regex(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
 
 _FOR_ALL: Final = PLAIN | {"metrics", "targets"}
 """The operations that answer any protocol."""
@@ -37,7 +38,7 @@ _FOR_ALL: Final = PLAIN | {"metrics", "targets"}
 _OWN_OPERATIONS: Final = frozenset(("join-challenge", "take"))
 """Besides those of Pass.JOIN, the operations that only strew can use."""
 
-_KEY_TOKEN: Final = re.compile(r"([rnp])\.[0-9a-f]{64}", re.ASCII)
+_KEY_TOKEN: Final = regex(r"([rnp])\.[0-9a-f]{64}", re.ASCII)
 """The bearer tokens of a strew without a number. Other programs have only those with `r`."""
 
 _NONCE: Final = {"Replay-Nonce": "0" * 32}

@@ -4,7 +4,6 @@ Modules that only some completions need are imported when they are used, because
 """
 
 import os
-import re
 import shlex
 import sys
 from collections.abc import Iterable
@@ -19,6 +18,7 @@ from strew.cli.terminal.output import Output
 from strew.client.loading import lean_aiohttp
 from strew.content.reference import REFERENCE_PATTERN
 from strew.errors import StrewError, UsageError
+from strew.regexes import regex
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
@@ -96,7 +96,7 @@ def _shell_of(path: str) -> Shell:
 ASK_WITHIN_S = 1.0
 """Timeout for fetching published names, as the shell hangs in the meantime."""
 
-_REFERENCE = re.compile(REFERENCE_PATTERN)
+_REFERENCE = regex(REFERENCE_PATTERN)
 _SUBCOMMANDS = ("completion", "config", "key", "mirror", "token")
 _FIRST_IS_REFERENCE = ("activate", "get", "rm", "show", "status", "top")
 

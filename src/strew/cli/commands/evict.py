@@ -24,6 +24,7 @@ from strew.errors import (
     UsageError,
     quoted,
 )
+from strew.regexes import regex
 from strew.security.access.tokens import id_of
 from strew.security.certificates.authority import peer_of
 from strew.security.certificates.files import public_bytes
@@ -38,7 +39,7 @@ app = command_app(
     "token has let in. Those machines need --force or --alone.",
 )
 
-_PEER = re.compile(r"[0-9a-f]{16}([0-9a-f]{16})?", re.ASCII)
+_PEER = regex(r"[0-9a-f]{16}([0-9a-f]{16})?", re.ASCII)
 
 
 @app.default

@@ -5,7 +5,8 @@ chunks that wait for a connection. Those that the answer lacks are requested aga
 
 import asyncio
 import math
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import Unpacking
@@ -15,8 +16,7 @@ CONNECTIONS_MAX = 12
 """A node takes 16 from one address (strew.net.ports.clients), and others may need some of them."""
 
 
-@dataclass(slots=True, eq=False)
-class _Wanted:
+class _Wanted(Struct, eq=False):
     index: int
     unpacking: Unpacking | None
     answer: asyncio.Future[dict[int, bytes]] | None = None

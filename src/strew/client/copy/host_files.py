@@ -13,6 +13,7 @@ from typing import Final
 from strew.client.copy.hosts import PORT_REMEDY, split_patterns, unique
 from strew.client.copy.inventory import SECTION, Inventory, LineError, split_words
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 from strew.store.system.textfile import decode_text
 
 FILE_BYTES_MAX: Final = 4 << 20
@@ -20,8 +21,8 @@ LINE_CHARS_MAX: Final = 256 << 10
 
 _ONE_ON_A_LINE: Final = "write only one host on each line, with its user as USER@HOST"
 
-_ANSIBLE = re.compile(r"(?i)[^#]*\sansible_\w+\s*=")
-_GRID_ENGINE = re.compile(r"(\S+)\s+[0-9]+\s+[^\s@]+@\S+\s+(?:UNDEFINED|<NULL>|[0-9,:-]+)")
+_ANSIBLE = regex(r"(?i)[^#]*\sansible_\w+\s*=")
+_GRID_ENGINE = regex(r"(\S+)\s+[0-9]+\s+[^\s@]+@\S+\s+(?:UNDEFINED|<NULL>|[0-9,:-]+)")
 """A line of $PE_HOSTFILE: the host, its slots, the queue and the processors."""
 
 _OTHER_FORMATS: Final = {
@@ -38,11 +39,11 @@ _OTHER_FORMATS: Final = {
         f"remove it; for a port, {PORT_REMEDY}",
     ),
 }
-_HEADER = re.compile(
+_HEADER = regex(
     r"(?i)hosts?|(host|node|server|machine|computer)[_-]?(names?|list)|name|fqdn|ip"
     r"|(ip[_-]?)?addr(ess)?"
 )
-_LOGIN = re.compile(r"(?i)user([_-]?name)?|login|port|host(name)?|ip|addr(ess)?")
+_LOGIN = regex(r"(?i)user([_-]?name)?|login|port|host(name)?|ip|addr(ess)?")
 """Attributes that say how a host is reached, such as Open MPI's `username` and `port`."""
 
 

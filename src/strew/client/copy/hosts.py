@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
 HOSTS_MAX: Final = 10_000
 """The most hosts of a copy, which is as many as an origin plans with (strew.swarm.push.planner).
@@ -28,17 +29,15 @@ PORT_REMEDY: Final = "set the port in ~/.ssh/config, or give --rsh 'ssh -p PORT'
 
 _FORM: Final = "write HOSTS:FOLDER, such as 'gpu[1-16],db:/models'"
 
-_DESTINATION = re.compile(r"((?:[^:/\[\]]|\[[^\[\]/]*+\])*+):(.*)", re.DOTALL)
-_PATTERN = re.compile(r"(?:[^\s,\[\]]|\[[^\[\]]*+\])++|[\[\]]")
-_BRACKETS = re.compile(r"\[([^\[\]]*+)\]")
-_RANGE = re.compile(r"([0-9]{1,18})(?:-([0-9]{1,18}))?")
-_STEPPED = re.compile(
-    r"(?:([0-9]{0,18}):([0-9]{1,18})|([a-zA-Z]):([a-zA-Z]))(?::([1-9][0-9]{0,8}))?"
-)
-_USER = re.compile(rf"\w[\w.+@\\-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
-_NAME = re.compile(rf"\w[\w.-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
+_DESTINATION = regex(r"((?:[^:/\[\]]|\[[^\[\]/]*+\])*+):(.*)", re.DOTALL)
+_PATTERN = regex(r"(?:[^\s,\[\]]|\[[^\[\]]*+\])++|[\[\]]")
+_BRACKETS = regex(r"\[([^\[\]]*+)\]")
+_RANGE = regex(r"([0-9]{1,18})(?:-([0-9]{1,18}))?")
+_STEPPED = regex(r"(?:([0-9]{0,18}):([0-9]{1,18})|([a-zA-Z]):([a-zA-Z]))(?::([1-9][0-9]{0,8}))?")
+_USER = regex(rf"\w[\w.+@\\-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
+_NAME = regex(rf"\w[\w.-]{{0,{NAME_CHARS_MAX - 1}}}", re.ASCII)
 """A host name. It never begins with a hyphen, which the remote shell would take for a flag."""
-_IPV6 = re.compile(r"[0-9a-fA-F.]*:[0-9a-fA-F.:]+(?:%\w[\w.-]{0,14})?", re.ASCII)
+_IPV6 = regex(r"[0-9a-fA-F.]*:[0-9a-fA-F.:]+(?:%\w[\w.-]{0,14})?", re.ASCII)
 """An IPv6 address with a safe interface name. Python takes any text for the name of the interface,
 and ssh may pass it to a shell."""
 

@@ -17,26 +17,27 @@ from strew.client.copy.hosts import check_count, expand_hosts, is_host
 from strew.client.output.text import first_few
 from strew.content.reference import Address
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 from strew.store.system.textfile import decode_text
 
-SECTION: Final = re.compile(r"""\[([^:\]\s,"']+)(?::([a-zA-Z]\w*))?\]\s*(?:#.*)?""")
+SECTION: Final = regex(r"""\[([^:\]\s,"']+)(?::([a-zA-Z]\w*))?\]\s*(?:#.*)?""")
 
-_GROUP = re.compile(r"([^:\]\s#]+)\s*(?:#.*)?")
-_WITH_PORT = re.compile(r"((?:[^:\[\]]|\[[^\[\]]*+\])++):([0-9]+)")
-_VALUE = re.compile(r"""(?:"([^"]*)"|'([^']*)'|(.*?))(?:(?<!\s)\s++#.*)?""")
+_GROUP = regex(r"([^:\]\s#]+)\s*(?:#.*)?")
+_WITH_PORT = regex(r"((?:[^:\[\]]|\[[^\[\]]*+\])++):([0-9]+)")
+_VALUE = regex(r"""(?:"([^"]*)"|'([^']*)'|(.*?))(?:(?<!\s)\s++#.*)?""")
 
-_LOGIN = re.compile(r"ansible_(?:(?:ssh_|paramiko_)?(?:host|user|port)|connection)")
+_LOGIN = regex(r"ansible_(?:(?:ssh_|paramiko_)?(?:host|user|port)|connection)")
 """The variables that say which machine is reached, and as which user."""
-_ARGUMENTS = re.compile(r"ansible_(?:ssh_(?:common_|extra_)?args|paramiko_proxy_command)")
-_REDIRECTS = re.compile(
+_ARGUMENTS = regex(r"ansible_(?:ssh_(?:common_|extra_)?args|paramiko_proxy_command)")
+_REDIRECTS = regex(
     r"""(?:^|[\s"'])-[46AaCfGgKkMNnqsTtVvXxYy]*[FJlpS]|\{\{"""
     r"""|-o\s*+["']?(?i:proxy\w+|hostname|user|port|canonical\w+)\b"""
 )
 """The options of ssh that choose the machine or the user, and templates, which may hide them."""
-_UNAPPLIED = re.compile(
+_UNAPPLIED = regex(
     r"ansible_(?:become|become_user|sudo|ssh_executable|(?:ssh_)?(?:private_key_file|pass|password))"
 )
-_NAME = re.compile(r"""\b(ansible_\w++)["']?[ \t]*+:""")
+_NAME = regex(r"""\b(ansible_\w++)["']?[ \t]*+:""")
 """A variable in a line of YAML or JSON."""
 
 _BY_SSH: Final = ("ssh", "smart", "paramiko", "paramiko_ssh")

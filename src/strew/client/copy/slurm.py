@@ -5,7 +5,6 @@ a step describe all its nodes, tasks and GPUs, and do not fit one task on one no
 Slurm adds some, so srun gets only the few that say where the job is.
 """
 
-import re
 import shlex
 import subprocess
 from collections.abc import Mapping
@@ -13,6 +12,7 @@ from typing import Final
 
 from strew.client.copy.hosts import expand_hosts, unique
 from strew.errors import UnavailableError
+from strew.regexes import regex
 
 _SRUN: Final = (
     *("srun", "--nodes=1", "--ntasks=1", "--overlap", "--gres=none", "--mem=0"),
@@ -22,8 +22,8 @@ _SRUN: Final = (
 may hold all its processors. With `--mem=0` it may use the job's memory, and takes none away from
 them."""
 
-_OF_SLURM = re.compile(r"_?SLURMD?_|SRUN_|SQUEUE_")
-_KEPT = re.compile(
+_OF_SLURM = regex(r"_?SLURMD?_|SRUN_|SQUEUE_")
+_KEPT = regex(
     r"SLURM_(JOB_?ID|CONF|CONF_SERVER|CLUSTERS|CLUSTER_NAME|WORKING_CLUSTER|NODE_ALIASES"
     r"|JWT|SACK_\w+|UMASK)"
 )

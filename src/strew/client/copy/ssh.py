@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from strew.errors import UsageError
+from strew.regexes import regex
 from strew.tasks import in_thread
 
 CONNECT_WITHIN_S: Final = 15
@@ -30,7 +31,7 @@ _TIMEOUT: Final = f"-oConnectTimeout={CONNECT_WITHIN_S}"
 _LETTERS: Final = "1246ab:c:e:fgi:kl:m:no:p:qstvxyAB:CD:E:F:GI:J:KL:MNO:P:Q:R:S:TVw:W:XY"
 """The options of ssh(1), for getopt."""
 
-_WITH_PORT: Final = re.compile(r"ssh://(?:(?P<user>.+)@)?\[?(?P<name>[^@]+?)\]?:(?P<port>\d+)")
+_WITH_PORT: Final = regex(r"ssh://(?:(?P<user>.+)@)?\[?(?P<name>[^@]+?)\]?:(?P<port>\d+)")
 """How an inventory's host with a port is written. ssh reads only some of these as a URL."""
 
 _DROPPED: Final = ("connection closed", "connection reset", "_exchange_identification")

@@ -26,6 +26,7 @@ from strew.client.machine.kept import KEPT
 from strew.client.machine.state_folder import state_folder
 from strew.client.machine.temp_folder import temporary_places
 from strew.client.machine.unfinished import unfinished_in
+from strew.regexes import regex
 from strew.store.system.folders import remove_resolved
 from strew.store.system.posix import disk_error, is_local_disk
 from strew.store.system.private import LOCK_FILE
@@ -34,12 +35,12 @@ from strew.store.target import hidden
 from strew.store.target.hidden import parts_for
 from strew.store.target.leftovers import is_unused_part, remove_unused_part
 
-_KEY: Final = re.compile(r"[0-9a-f]{16,64}(?:\.\w+)?")
+_KEY: Final = regex(r"[0-9a-f]{16,64}(?:\.\w+)?")
 """The name of such a file, with a suffix while it is written."""
 
-_STORE: Final = re.compile(r".*-[0-9a-f]{16}", re.DOTALL)
+_STORE: Final = regex(r".*-[0-9a-f]{16}", re.DOTALL)
 
-_VERSION: Final = re.compile(r"[\w.-]+@(?:(?P<copy>file|folder)|[0-9a-f]{16}(?:\.new)?)")
+_VERSION: Final = regex(r"[\w.-]+@(?:(?P<copy>file|folder)|[0-9a-f]{16}(?:\.new)?)")
 """A held version, or the copy to which its name is downloaded."""
 
 _HOLD: Final = ".hold"

@@ -5,12 +5,12 @@ cursor, change colours or forge lines, and a bidirectional mark could hide text.
 for people therefore passes through `clean`.
 """
 
-import re
 from collections.abc import Sequence
 
+from strew.regexes import regex
 from strew.settings.quantity import format_size
 
-_UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+_UNSAFE = regex("[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
 
 def clean(text: str, keep: str = "") -> str:

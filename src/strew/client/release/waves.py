@@ -9,8 +9,9 @@ from typing import Final, NamedTuple, Self
 from strew.api.formats.values import NodeReport
 from strew.errors import UsageError, quoted
 from strew.protocol.releases import CURRENT, NUMBERS, applies_to, number_of
+from strew.regexes import regex
 
-_SHARE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(%|percent)?", re.ASCII | re.IGNORECASE)
+_SHARE = regex(r"([0-9]+(?:\.[0-9]+)?)\s*(%|percent)?", re.ASCII | re.IGNORECASE)
 
 
 class Share(NamedTuple):

@@ -14,12 +14,11 @@ import secrets
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from strew.agent.process import Process
 from strew.agent.roles.receiver import open_receiver
@@ -79,8 +78,7 @@ class Contact(NamedTuple):
     is_tunnel: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class TicketFleet:
+class TicketFleet(Struct, frozen=True):
     """What this machine needs to run a node in the fleet of a ticket."""
 
     keyring: Keyring

@@ -15,7 +15,6 @@ It is `ticket+` and these bytes in base64url (RFC 4648, section 5):
 import base64
 import binascii
 import ipaddress
-import re
 import struct
 import zlib
 from contextlib import suppress
@@ -28,6 +27,7 @@ from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import TICKET_PREFIX, TICKET_START, Address, is_ticket
 from strew.errors import UsageError, quoted
 from strew.protocol_number import UNNUMBERED, MismatchError
+from strew.regexes import regex
 from strew.security.fleet_key import FleetKey
 from strew.store.system.textfile import decode_text
 
@@ -44,7 +44,7 @@ _VERSION: Final = 2
 their protocols differ."""
 _HEAD: Final = struct.Struct("!B?32s32sH")
 _CHECKSUM_BYTES: Final = 4
-_NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9_-]")
+_NOT_BASE64: Final = regex(r"[^A-Za-z0-9_-]")
 
 
 class Ticket(msgspec.Struct, frozen=True):

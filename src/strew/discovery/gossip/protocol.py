@@ -31,6 +31,7 @@ from strew.protocol.publication import (
     ZoneText,
     parse_valid,
 )
+from strew.regexes import regex
 
 Address = tuple[str, int]
 """Host (an IP address) and port."""
@@ -387,7 +388,7 @@ def _check_member(member: Member) -> None:
         )
 
 
-_LITERAL = re.compile(r"[0-9a-f.:]{2,45}", re.ASCII)
+_LITERAL = regex(r"[0-9a-f.:]{2,45}", re.ASCII)
 
 
 @lru_cache(maxsize=32768)

@@ -62,6 +62,7 @@ from strew.mirrors.sources.registry.registries import (
     RegistrySession,
     same_origin,
 )
+from strew.regexes import regex
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """The timeouts until the headers of an answer. Lower: a busy fleet sends runtimes to the registry;
@@ -74,9 +75,9 @@ _DURING_PULL = Patience(2, 60.0)
 """The retries for a part that is passed through: podman itself would wait this long for a rate
 limit."""
 
-_ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
-_MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
-_CONTAINERD = re.compile(r"containerd/v?([0-9]{1,4})\.")
+_ROUTE = regex(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
+_MEDIA_TYPE = regex(r"[ -~]{1,255}")
+_CONTAINERD = regex(r"containerd/v?([0-9]{1,4})\.")
 _CHALLENGE = {str(hdrs.WWW_AUTHENTICATE): 'Basic realm="strew"'}
 _UNKNOWN = {"manifests": "MANIFEST_UNKNOWN", "blobs": "BLOB_UNKNOWN"}
 _MISSING = _UNKNOWN | {"tags": "NAME_UNKNOWN", "referrers": "UNSUPPORTED"}

@@ -17,6 +17,7 @@ from strew.content.image import DOCKER_HUB, PUBLIC_REGISTRIES
 from strew.errors import ConfigurationError
 from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
+from strew.regexes import regex
 
 EDITS_MAX = 8
 """The most edits in the record. Earlier edits stay in the record, as the process can be killed
@@ -34,7 +35,7 @@ _STARTERS = (
     *("/etc/default/docker", "/etc/sysconfig/docker", "/etc/conf.d/docker"),
 )
 """Files with the command line of dockerd."""
-_BETWEEN = re.compile(r"[\s,:]*")
+_BETWEEN = regex(r"[\s,:]*")
 
 
 class _Edit(msgspec.Struct, frozen=True):

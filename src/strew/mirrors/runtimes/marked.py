@@ -6,7 +6,6 @@ copy that could become stale. All other lines stay as they are, with their line 
 from __future__ import annotations
 
 import json
-import re
 import tomllib
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,20 +14,21 @@ from typing import Any, NamedTuple
 
 from strew.errors import ConfigurationError
 from strew.mirrors.runtimes.files import RuntimeFiles
+from strew.regexes import regex
 
 MARK = "by strew mirror install"
 
 _MIRROR = f"  # mirror, added {MARK}"
 """Ends the lines of the table that names the mirror."""
-_ADDED = re.compile(rf"(?P<code>.*?)  # added {MARK} \((?P<sum>[0-9a-f]{{4}})\)(?P<end>\s*)")
+_ADDED = regex(rf"(?P<code>.*?)  # added {MARK} \((?P<sum>[0-9a-f]{{4}})\)(?P<end>\s*)")
 """Matches a line that strew has added outside the mirror's table. Its checksum shows whether
 somebody has edited it."""
 _REPLACED = f"# replaced {MARK}: "
-_CREATED = re.compile(rf"# created {MARK} \(new folders: (?P<folders>[0-9]{{1,2}})\)\s*")
+_CREATED = regex(rf"# created {MARK} \(new folders: (?P<folders>[0-9]{{1,2}})\)\s*")
 
-_LINE = re.compile(r"[^\n]*\n|[^\n]+")
-_BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
-_ADDRESS = re.compile(r"\"(?:https?://)?([^\"/]+:[0-9]+)[\"/]")
+_LINE = regex(r"[^\n]*\n|[^\n]+")
+_BARE_KEY = regex(r"[A-Za-z0-9_-]+")
+_ADDRESS = regex(r"\"(?:https?://)?([^\"/]+:[0-9]+)[\"/]")
 
 Table = tuple[str, ...]
 

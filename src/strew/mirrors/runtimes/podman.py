@@ -16,6 +16,7 @@ from strew.errors import ConfigurationError, UsageError
 from strew.mirrors.runtimes import marked
 from strew.mirrors.runtimes.files import RuntimeFiles
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
+from strew.regexes import regex
 
 _SYSTEM = Path("/etc/containers")
 _VENDOR = Path("/usr/share/containers")
@@ -31,7 +32,7 @@ containers-certs.d(5)."""
 
 _NO_NAME = "podman has no name for it at a mirror"
 _NO_SIGNATURES = "requires signatures, which podman does not find for images of a mirror"
-_SIGNED = re.compile(r'"type": "(signedBy|sigstoreSigned)"')
+_SIGNED = regex(r'"type": "(signedBy|sigstoreSigned)"')
 
 Entry = dict[str, Any]
 """A `[[registry]]` table."""

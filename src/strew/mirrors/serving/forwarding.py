@@ -18,6 +18,7 @@ from strew.errors import DeniedError, StrewError
 from strew.mirrors.serving.sending import INERT, cut
 from strew.mirrors.sources.http.upstream import SILENCE_S, Upstream, url_from
 from strew.mirrors.sources.http.web import DESCRIBING, REFUSING, headers_in, pieces_of
+from strew.regexes import regex
 
 _OF_REQUESTS = (
     *(hdrs.AUTHORIZATION, hdrs.USER_AGENT, hdrs.ACCEPT, hdrs.ACCEPT_ENCODING, hdrs.CACHE_CONTROL),
@@ -32,10 +33,10 @@ _OF_ANSWERS = (
 """The headers of an answer that are passed on. No cookies pass, nor rules for browsers: the
 dashboard has the same address."""
 
-_OWN = re.compile(r"x-(?!forwarded-|real-ip|content-type-options)[\w-]+", re.ASCII | re.IGNORECASE)
+_OWN = regex(r"x-(?!forwarded-|real-ip|content-type-options)[\w-]+", re.ASCII | re.IGNORECASE)
 """The headers that a service has defined for itself and its clients."""
 
-_LINK = re.compile(r"<([^<>]*)>")
+_LINK = regex(r"<([^<>]*)>")
 
 
 async def forward(

@@ -16,6 +16,7 @@ import msgspec
 from aiohttp import hdrs
 
 from strew.errors import ProtocolError
+from strew.regexes import regex
 
 INDEX_BYTES_MAX = 64 << 20
 """The size limit of one page, and of its rewritten links."""
@@ -24,10 +25,10 @@ _SIMPLE = "application/vnd.pypi.simple."
 
 # Each pattern matches once it has begun, so that no text is searched twice.
 _VALUE = r"""(?:"[^"]*+"?|'[^']*+'?|[^\s>]*+)"""
-_TAG = re.compile(
+_TAG = regex(
     rf"<!--.*?(?:-->|\Z)|<(a|base)(\s(?:=\s*+{_VALUE}|[^=>]++)*+)", re.IGNORECASE | re.DOTALL
 )
-_ATTRIBUTE = re.compile(rf"([^\s=]++)(?:\s*+=\s*+({_VALUE}))?")
+_ATTRIBUTE = regex(rf"([^\s=]++)(?:\s*+=\s*+({_VALUE}))?")
 
 
 def is_index(request: Mapping[str, str], answer: Mapping[str, str]) -> bool:

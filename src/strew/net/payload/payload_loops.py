@@ -17,8 +17,9 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Protocol
+
+from msgspec import Struct
 
 from strew import clocks
 from strew.net.payload.receiving import BUFFERS_MAX, BufferPool
@@ -51,8 +52,7 @@ BUSY_BYTES_PER_S = 128 << 20
 below this rate is busy with other things."""
 
 
-@dataclass(frozen=True, slots=True)
-class Threads:
+class Threads(Struct, frozen=True):
     """How many threads a node may use for payload."""
 
     count: int = 0

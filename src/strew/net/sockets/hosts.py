@@ -6,7 +6,6 @@ import array
 import contextlib
 import fcntl
 import ipaddress
-import re
 import socket
 import struct
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from strew.content.reference import Address
 from strew.net.sockets.listening import ALL_V4, ALL_V6
 from strew.protocol.addresses import is_loopback, is_routable
+from strew.regexes import regex
 
 ALL_INTERFACES = (ALL_V4, ALL_V6)
 
@@ -28,7 +28,7 @@ ONLY_IPV4 = (
 )
 """Cause and remedy for `misses_ipv6`."""
 
-_INTERNAL = re.compile(
+_INTERNAL = regex(
     r"docker|br-[0-9a-f]{12}|podman|nerdctl|virbr|lx[cd]br|incusbr|vboxnet|vmnet"
     r"|cni|flannel|cilium|kube-|nodelocaldns|tunl0|vxlan.*calico"
 )

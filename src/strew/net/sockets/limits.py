@@ -7,7 +7,8 @@ import math
 import socket
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.limits.token_bucket import TokenBucket
 from strew.net.sockets.linux import TCP_CONGESTION, TCP_USER_TIMEOUT
@@ -119,8 +120,7 @@ class ByteRate:
         return self._pace_bytes_per_s
 
 
-@dataclass(frozen=True, slots=True)
-class RateBuckets:
+class RateBuckets(Struct, frozen=True):
     """The upload and the download limit of a node."""
 
     up: ByteRate

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import array
 import fcntl
-import re
 import socket
 import struct
 import sys
@@ -21,14 +20,15 @@ from strew.content.reference import Address
 from strew.net.sockets.hosts import Interface, listened_interfaces
 from strew.protocol.addresses import is_routable, parse_ip
 from strew.protocol.paths import ATTACHMENTS_MAX, Attachment
+from strew.regexes import regex
 
 ROWS_MAX = 4096
 """Rows that are read of a table. A router may have a million routes."""
 
-_TUNNEL = re.compile(r"tun|wireguard|ovpn|vxlan|geneve|gre|ip6|ipip|sit|vti|xfrm|ppp|l2tp")
+_TUNNEL = regex(r"tun|wireguard|ovpn|vxlan|geneve|gre|ip6|ipip|sit|vti|xfrm|ppp|l2tp")
 """How the names of the drivers of tunnels begin."""
 
-_COMMON_ROUTER = re.compile(
+_COMMON_ROUTER = regex(
     r"00:00:00|00:00:5e|00:00:0c|00:07:b4|00:09:0f:09|12:34:56|42:01|02:42|52:54:00:12:35|52:55"
     r"|ee:ee:ee|fe:ff:ff"
 )

@@ -16,6 +16,8 @@ from typing import Annotated, Final, Protocol
 
 import msgspec
 
+from strew.regexes import regex
+
 LINK_S = 86_400.0
 """How long a printed address opens the dashboard. Lower: it has expired before someone scrolls back
 to it; higher: whoever reads the browser's history later can use it."""
@@ -30,7 +32,7 @@ LINK, SESSION = "l.", "s."
 BY_TOKEN, BY_CERTIFICATE = "t.", "c."
 """The kinds that open the files of one artifact, by the credential of their maker."""
 
-_TOKEN: Final = re.compile(r"[a-z]\.([0-9a-f]{16,32})\.([0-9]{1,12})\.[0-9a-f]{32}", re.ASCII)
+_TOKEN: Final = regex(r"[a-z]\.([0-9a-f]{16,32})\.([0-9]{1,12})\.[0-9a-f]{32}", re.ASCII)
 
 
 class Secrets(Protocol):

@@ -24,6 +24,7 @@ import msgspec
 
 from strew.content.name_patterns import PATTERN_CHARS_MAX, any_matches, parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
+from strew.regexes import regex
 from strew.security.fleet_key import Role
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ are 01 if it has a pin, else 00."""
 
 USES_MAX = 100_000
 
-TOKEN_TEXT = re.compile(r"([0-9a-f]{16})\.([A-Za-z0-9_-]{43})\Z", re.ASCII)
+TOKEN_TEXT = regex(r"([0-9a-f]{16})\.([A-Za-z0-9_-]{43})\Z", re.ASCII)
 
 NAME_PATTERN: Final = r"^([A-Za-z0-9][A-Za-z0-9._@-]{0,31})?\Z"
 """The form of a token's name, which must fit into the history (strew.protocol.history_changes)."""

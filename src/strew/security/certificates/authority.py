@@ -35,6 +35,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
+from strew.regexes import regex
 from strew.security.access.tokens import PIN_BYTES, is_proved
 from strew.security.certificates.files import (
     is_there,
@@ -105,7 +106,7 @@ LINEAGE_MAX = 9
 replacements than eight needs a join token."""
 
 _TRACKER_UNIT = "tracker"
-_NO_HOST_NAME = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
+_NO_HOST_NAME = regex(r"[^A-Za-z0-9._+-]", re.ASCII)
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """Hosts in every node's certificate, for commands on the same machine."""

@@ -1,13 +1,13 @@
 """Reads the identity from an X.509 certificate; strew.security.certificates.identity says how it is
 written there. Import this module late, because `cryptography.x509` is slow to load."""
 
-import re
 from urllib.parse import unquote
 
 from cryptography import x509
 from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
 
 from strew.errors import DeniedError
+from strew.regexes import regex
 from strew.security.certificates.identity import (
     ENROLLED_URI,
     EPHEMERAL_URI,
@@ -40,8 +40,8 @@ UNREADABLE = (
 these classes have no common base but Exception."""
 
 _HEX = frozenset("0123456789abcdef")
-_ENROLLED = re.compile(ENROLLED_URI + r"([0-9]{1,16}):([0-9a-f]{16,32}):([0-9a-f]{16}|)")
-_USE = re.compile(USE_URI + r"([0-9]{1,9})")
+_ENROLLED = regex(ENROLLED_URI + r"([0-9]{1,16}):([0-9a-f]{16,32}):([0-9a-f]{16}|)")
+_USE = regex(USE_URI + r"([0-9]{1,9})")
 
 
 def certified_by(certificate: x509.Certificate) -> Certified:

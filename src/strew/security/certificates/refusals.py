@@ -5,11 +5,11 @@ section 4.4.2). So a refusal appears as an alert at the first read. A port witho
 with anything.
 """
 
-import re
 import ssl
 
 from strew.content.reference import Address
 from strew.errors import DeniedError, PeerError, UnavailableError
+from strew.regexes import regex
 
 UNKNOWN_CA = "it does not know the CA of this certificate"
 
@@ -40,7 +40,7 @@ _NO_ISSUER = (18, 19, 20)
 """X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT, X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and
 X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
-_WORDS = re.compile(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
+_WORDS = regex(r"\[SSL[^\]]*\] (.+?) \(_ssl\.c:\d+\)")
 """OpenSSL's own words in the text of Python's errors."""
 
 _NO_HANDSHAKE = (

@@ -16,6 +16,7 @@ import msgspec
 
 from strew.content.name_patterns import parse_pattern
 from strew.errors import UsageError, quoted
+from strew.regexes import regex
 
 KeyId = NewType("KeyId", str)
 """16 lower case hex digits, for finding a key. Not a proof."""
@@ -26,8 +27,8 @@ KEY_ID_CHARS = 16
 
 EVERY_NAME = "*"
 
-_TEXT = re.compile(r"ed25519:[A-Za-z0-9_-]{43}", re.ASCII)
-_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
+_TEXT = regex(r"ed25519:[A-Za-z0-9_-]{43}", re.ASCII)
+_ID = regex(r"[0-9a-f]{16}", re.ASCII)
 
 
 @dataclass(frozen=True)

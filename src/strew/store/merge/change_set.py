@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import stat
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -27,6 +26,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strew.content.paths import is_strews
 from strew.content.selection import NOTHING, Match
 from strew.errors import UsageError
+from strew.regexes import regex
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.merge.aside import Tally
 from strew.store.merge.metadata import FORMATS
@@ -57,7 +57,7 @@ ROOT_INDEX = -1
 
 FAILURES_NAMED = 3
 
-_STILL_OPEN = re.compile(r"\.(nfs|fuse_hidden)[0-9a-fA-F]{4,}")
+_STILL_OPEN = regex(r"\.(nfs|fuse_hidden)[0-9a-fA-F]{4,}")
 """The name under which NFS or FUSE keeps a deleted file until the last program closes it."""
 
 

@@ -1,10 +1,11 @@
 """Mounted file systems, from /proc/*/mountinfo (proc(5))."""
 
 import os
-import re
 from typing import NamedTuple
 
-_ESCAPED = re.compile(rb"\\([0-7]{3})")
+from strew.regexes import regex
+
+_ESCAPED = regex(rb"\\([0-7]{3})")
 
 
 class Mount(NamedTuple):

@@ -2,13 +2,13 @@
 
 import io
 import os
-import re
 from contextlib import suppress
 from pathlib import Path
 
 from strew.errors import ConfigurationError, StrewError, UsageError
+from strew.regexes import regex
 
-_VARIABLE = re.compile(r"\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)\})(?=/|$)")
+_VARIABLE = regex(r"\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)\})(?=/|$)")
 
 
 def decode_text(

@@ -6,9 +6,8 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.gateways import Inlet
@@ -60,8 +59,7 @@ FEW_REQUESTERS, FEW_RATIO = 2, 0.005
 have room for them, and what children lose to the kernel's queues they never catch up."""
 
 
-@dataclass(slots=True, eq=False)
-class _Child:
+class _Child(Struct, eq=False):
     member: PlanMember
     route: Route
     chunks: int

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.protocol.messages import PeerId
 from strew.protocol.streams import TREES, Backlog, Finding
@@ -49,8 +50,7 @@ behind or is fed from the whole file. The second time is the interval at which i
 lower first time, slow links have more trials."""
 
 
-@dataclass(slots=True)
-class _Lag:
+class _Lag(Struct):
     since_s: float
     sent_bytes: int
     waiting: int = 0

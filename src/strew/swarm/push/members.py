@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
@@ -23,8 +24,7 @@ LEFT_OUT = Backoff(15.0, 240.0)
 """The time for which a failing machine has no place."""
 
 
-@dataclass(slots=True)
-class _Known:
+class _Known(Struct):
     member: PlanMember
     zone: str
     batch: list[str] | None = None

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from strew.content.bitfield import bits_of_run
 from strew.protocol.messages import PeerId
@@ -44,8 +45,7 @@ AHEAD_CHUNKS = 4
 _LAST_VERSION = (1 << 63) - 1
 
 
-@dataclass(slots=True, eq=False)
-class _Stream:
+class _Stream(Struct, eq=False):
     chunks: int
     heard_s: float
     """When it last brought a chunk, or had none to bring."""

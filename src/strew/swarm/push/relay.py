@@ -12,7 +12,8 @@ start of a wrong chunk travels down the tree.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.content.bitfield import bits_of_run, indexes_of, lowest_index
 from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
@@ -42,8 +43,7 @@ QUEUED_RUNS = 1.5
 """What is queued for a subscriber, at least. The second run fills the gap after the first."""
 
 
-@dataclass(slots=True, eq=False)
-class Subscriber:
+class Subscriber(Struct, eq=False):
     """A neighbour that is sent a stream. Sets of chunks are bit sets."""
 
     neighbour: Neighbour

@@ -14,8 +14,9 @@ all slow down, this site's link has, and asking again would send the chunks twic
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from itertools import takewhile
+
+from msgspec import Struct
 
 from strew.protocol.messages import Cancel, Request
 from strew.swarm.sites.bases import Bases
@@ -50,8 +51,7 @@ UNTIMED_BYTES = 256 << 10
 part of this size."""
 
 
-@dataclass(slots=True)
-class _Sender:
+class _Sender(Struct):
     """A far neighbour that has been asked."""
 
     recent_bytes: float = 0.0

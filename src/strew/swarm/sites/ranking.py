@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import groupby
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from strew.content.availability import Availability
 from strew.content.bitfield import lowest_index, random_index
@@ -32,8 +33,7 @@ SiteKey = tuple[str, str]
 """The id of a site's gateway or origin, or else its zone."""
 
 
-@dataclass(slots=True, eq=False)
-class FarSite:
+class FarSite(Struct, eq=False):
     """The neighbours in one other site."""
 
     key: SiteKey

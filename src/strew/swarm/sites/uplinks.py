@@ -12,7 +12,8 @@ site keeps its last rate, and is asked again when the quick site slows down, or 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.swarm.sites.ranking import FarSite, SiteKey, site_key_of
 from strew.swarm.state.incoming import Delivery
@@ -35,8 +36,7 @@ TIMED = Timeout(8.0, 0.3)
 """A site must have sent for this many round trips before it is thin: TCP begins slowly."""
 
 
-@dataclass(slots=True)
-class _Timing:
+class _Timing(Struct):
     """What a site has sent. The first three sums decay with each chunk."""
 
     length_bytes: float = 0.0

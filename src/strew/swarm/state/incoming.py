@@ -15,13 +15,13 @@ A chunk may be on its way from several neighbours at once: a late one is request
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from strew.swarm.state.neighbour import Neighbour, by_joining
 
 
-@dataclass(slots=True, eq=False)
-class Delivery:
+class Delivery(Struct, eq=False):
     """One chunk on its way from one neighbour."""
 
     sender: Neighbour

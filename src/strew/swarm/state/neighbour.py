@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.gateways import Gateway
@@ -13,8 +14,7 @@ from strew.swarm.state.slots import Slot
 from strew.swarm.state.timing import MEMORY, STARTS_ROUND_TRIPS, blend
 
 
-@dataclass(slots=True, eq=False)
-class Neighbour:
+class Neighbour(Struct, eq=False):
     """One neighbour of one swarm, changed by the swarm alone.
 
     A simulation has some forty of these for each machine, so rarely used fields must not take

@@ -11,10 +11,11 @@ import contextlib
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Protocol
+
+from msgspec import Struct, field
 
 from strew.agent.artifacts.running.holds import HoldHandle, Place, Wish
 from strew.agent.artifacts.running.http_readers import HttpReaders
@@ -79,8 +80,7 @@ _MAKING_ROOM = (LifeState.BEGINNING, LifeState.CLEARING, LifeState.SETTLING)
 _log = Logger(__name__)
 
 
-@dataclass(slots=True)
-class DeletionOrder:
+class DeletionOrder(Struct):
     """An order to delete an artifact, which the store listed as `stored` at `seen_s`."""
 
     stored: StoredArtifact
@@ -92,8 +92,7 @@ class DeletionOrder:
     is_done: bool = False
 
 
-@dataclass(slots=True, eq=False)
-class Owned:
+class Owned(Struct, eq=False):
     """An artifact that has a state machine, with all that the runner keeps for it."""
 
     artifact: ArtifactId

@@ -36,11 +36,12 @@ import msgspec
 from strew import __version__
 from strew.client.copy.bundle.elf import loaded_libraries, portable
 from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part
+from strew.regexes import regex
 
 IMPORTED_LATER: Final = ("cryptography.x509", "pyfastcdc")
 """The libraries that a host may import only while it works."""
 
-_UNUSED: Final = re.compile(
+_UNUSED: Final = regex(
     r"""_?(test.*|tkinter|curses.*|g?dbm|crypt|pyrepl|pydecimal|lsprof|elementtree|codecs_..|
     codecs_iso2022|multibytecodec)|idlelib|turtle.*|lib2to3|distutils|ensurepip|venv|pydoc.*|
     unittest|doctest|pdb|readline|nis|ossaudiodev|audioop|pyexpat|xml.*|wsgiref|mailbox|
@@ -55,7 +56,7 @@ LEFT_OUT: Final = (
 )
 """The packages of strew that a host does not use."""
 
-_C_LIBRARY: Final = re.compile(r"(ld(64)?[-.]|lib(c|m|dl|rt|pthread|util|resolv|anl|mvec)\.).*")
+_C_LIBRARY: Final = regex(r"(ld(64)?[-.]|lib(c|m|dl|rt|pthread|util|resolv|anl|mvec)\.).*")
 
 _SUFFIXES: Final = (*EXTENSION_SUFFIXES, ".py", ".pyc")
 """The suffixes of modules, in the order in which Python prefers them."""

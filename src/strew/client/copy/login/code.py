@@ -15,7 +15,7 @@ from strew.client.copy.login.listed import MARSHAL_VERSION
 from strew.client.copy.shells import SAY_BARE, Session
 
 _BY_PACKAGE: Final = {
-    "strew": "clocks errors protocol_number",
+    "strew": "clocks errors protocol_number regexes",
     "strew.content": "path_patterns paths selection sizes",
     "strew.store.system": "folders identity linking linux mounts own_writes owners posix private "
     "room signatures temporary textfile",

@@ -35,9 +35,10 @@ from strew.mirrors.sources.reading.remote import (
 from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.mirrors.sources.reading.source import Endpoint, Source
 from strew.mirrors.sources.reading.stored_first import FindStored, StoredFirst
+from strew.regexes import regex
 from strew.tasks import in_thread, together
 
-BUCKET = re.compile(r"[\w$][\w.-]{0,254}", re.ASCII)
+BUCKET = regex(r"[\w$][\w.-]{0,254}", re.ASCII)
 """Matches a bucket's name. It is wide enough for every store: each has rules of its own. Azure has
 containers such as $web."""
 
@@ -46,7 +47,7 @@ LOOKS_AT_ONCE = 32
 
 _HADOOP_FOLDER = "_$folder$"
 
-_DOTS = re.compile(r"(?:^|/)\.\.?(?:/|$)")
+_DOTS = regex(r"(?:^|/)\.\.?(?:/|$)")
 """Matches `.` and `..` as parts of a key. A server could resolve these parts, and answer for a
 bucket that is not allowed."""
 

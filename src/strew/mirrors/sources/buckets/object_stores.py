@@ -44,6 +44,7 @@ from strew.mirrors.sources.http.web import headers_in, pieces_of
 from strew.mirrors.sources.reading.checksums import checksum_in
 from strew.mirrors.sources.reading.retries import BUSY, GONE, LONG, Patience, SourceRefused, retried
 from strew.mirrors.sources.reading.source import SourceAnswer
+from strew.regexes import regex
 from strew.tasks import in_thread
 
 PAGE_KEYS = 1000
@@ -60,9 +61,9 @@ credentials."""
 _MAY_BE_ELSEWHERE = (301, 307, 400)
 """What S3 answers in the wrong region."""
 
-_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
+_RANGE = regex(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 _OF_STORES = ("x-amz-", "x-goog-", "x-guploader-", "x-ms-")
-_MD5 = re.compile("[0-9a-fA-F]{32}")
+_MD5 = regex("[0-9a-fA-F]{32}")
 _FOLDER_TYPES = ("application/x-directory", "httpd/unix-directory")
 _ARCHIVED = {
     "InvalidObjectState": "restore it first: aws s3api restore-object",

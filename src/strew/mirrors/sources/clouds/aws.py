@@ -37,13 +37,14 @@ from strew.mirrors.sources.clouds.credentials import ANONYMOUS, RequestSigner, f
 from strew.mirrors.sources.http.authorities import read_authorities
 from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.retries import BUSY
+from strew.regexes import regex
 
 AWS_HOST = "s3.amazonaws.com"
 """Stands for all public endpoints of AWS in --mirror-upstream."""
 
 DIRECTORY_SESSION_S = 300.0
 
-_AT_AWS = re.compile(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
+_AT_AWS = regex(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
 _SKIP = "AWS_SKIP_SIGNATURE"
 _hint = partial(
     credentials_hint,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -21,10 +20,11 @@ from strew.mirrors.sources.clouds.cloud import in_brackets
 from strew.mirrors.sources.http.authorities import new_context
 from strew.mirrors.sources.http.proxy import proxy_for
 from strew.mirrors.sources.reading.retries import BUSY
+from strew.regexes import regex
 
 CONNECT_WITHIN_S, ANSWER_WITHIN_S = 5.0, 20.0
 
-_LONG_WORD = re.compile(r"[\w.~+/-]{16,}")
+_LONG_WORD = regex(r"[\w.~+/-]{16,}")
 
 _UPDATING = (404, 410)
 """What Azure's metadata service answers while it is updated."""

@@ -10,21 +10,22 @@ from aiohttp import hdrs
 
 from strew.errors import StrewError
 from strew.mirrors.sources.reading.description import unix_s, value_of
+from strew.regexes import regex
 
 _NEGOTIATING = {"accept": "*/*", "accept-language": "*"}
 """The headers that a source gets without having named them, and their values for "any"."""
 
-_NOT_FORWARDED = re.compile(
+_NOT_FORWARDED = regex(
     # a program has one login for all sources behind a mirror, and the cookie is the dashboard's
     "authorization|cookie|proxy-.*"
     # the mirror answers these itself
     "|accept-encoding|cache-control|pragma|range|if-.*"
     "|host|connection|keep-alive|te|upgrade|expect|transfer-encoding|content-.*"
 )
-_QUOTED_LIST = re.compile(r'"[^"]*,[^"]*"')
+_QUOTED_LIST = regex(r'"[^"]*,[^"]*"')
 
 _TIME = r"\d\d:\d\d:\d\d"
-_HTTP_DATE = re.compile(
+_HTTP_DATE = regex(
     rf"[a-z]{{3}}, \d\d [a-z]{{3}} \d{{4}} {_TIME} GMT"
     rf"|[a-z]{{3,6}}day, \d\d-[a-z]{{3}}-\d\d {_TIME} GMT"
     rf"|[a-z]{{3}} [a-z]{{3}} [ \d]\d {_TIME} \d{{4}}",

@@ -22,12 +22,13 @@ from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.http.signed_urls import without_signature
 from strew.mirrors.sources.http.upstream import REDIRECTS_MAX, Allowed, Follows, Upstream, always
 from strew.mirrors.sources.login_policy import LoginPolicy
+from strew.regexes import regex
 from strew.store.system.textfile import decode_text
 from strew.tasks import in_thread
 
 FILE_BYTES_MAX = 1 << 20
 
-_WORD = re.compile(rb'"((?:[^"\\]|\\.)*+)"|\S+')
+_WORD = regex(rb'"((?:[^"\\]|\\.)*+)"|\S+')
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
 

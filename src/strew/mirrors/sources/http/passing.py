@@ -7,6 +7,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from strew.regexes import regex
+
 PASSED = "Strew-Passed"
 """The header of a record that holds all passed headers, as JSON. A record has at most 16
 headers of its own."""
@@ -18,12 +20,12 @@ PASSED_CHARS_MAX = 4000
 """The total length of the passed headers. The coordinator keeps them for each content. Beyond this
 the longest are left out."""
 
-OF_ONE_BODY = re.compile("content-(md5|digest)", re.IGNORECASE)
+OF_ONE_BODY = regex("content-(md5|digest)", re.IGNORECASE)
 """Matches the headers with a digest of the body, which differs between a range and the whole
 file."""
 
-_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
-_WITHHELD = re.compile(
+_NAME = regex(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_WITHHELD = regex(
     # of one connection (RFC 9110, section 7.6.1)
     "connection|keep-alive|proxy-.*|te|trailer|transfer-encoding|upgrade"
     # the mirror writes these itself

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import ipaddress
-import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -16,8 +15,9 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.errors import UnavailableError
+from strew.regexes import regex
 
-_WITH_PORT = re.compile(r"(\[.*\]|[^:]*):([0-9]{1,5})")
+_WITH_PORT = regex(r"(\[.*\]|[^:]*):([0-9]{1,5})")
 _ALWAYS_EXEMPT = ("localhost", "127.0.0.0/8", "::1")
 
 

@@ -44,6 +44,7 @@ from strew.mirrors.sources.http.proxy import Proxy, proxy_for
 from strew.mirrors.sources.http.recent import Recent
 from strew.mirrors.sources.reading.retries import CertificateRefused
 from strew.net.payload.window import SourceWindows
+from strew.regexes import regex
 from strew.tasks import in_thread
 
 REDIRECTS_MAX = 10
@@ -66,7 +67,7 @@ KNOWN_S = 60.0
 KNOWN_MAX = 1000
 
 _REDIRECTS = frozenset((301, 302, 303, 307, 308))
-_PUBLIC = re.compile("accept(-.*)?|user-agent|range|if-.*|content-type", re.IGNORECASE)
+_PUBLIC = regex("accept(-.*)?|user-agent|range|if-.*|content-type", re.IGNORECASE)
 _UNQUOTED = "%/?:@!$&'()*+,;=[]"
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 _COMPANY = tuple(

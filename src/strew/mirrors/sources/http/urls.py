@@ -33,6 +33,7 @@ from strew.mirrors.sources.reading.description import Description, Expected
 from strew.mirrors.sources.reading.remote import Remote, RemoteFile
 from strew.mirrors.sources.reading.retries import SourceRefused
 from strew.mirrors.sources.reading.source import FIRST_RANGE_BYTES, OneRequest, Source
+from strew.regexes import regex
 
 CHECKED_S = 60.0
 """For this long a signed URL is not checked again. It works this much longer than it is valid."""
@@ -43,16 +44,16 @@ LAST_RANGE_S = 300.0
 """This long before a link expires, the rest of its file is requested at once. The ranges that have
 begun must end within this time, less the difference between the clocks."""
 
-_HTML = re.compile(r"text/html|application/xhtml\+xml", re.IGNORECASE)
-_UNTYPED = re.compile(r"$|(application|binary)/octet-stream", re.IGNORECASE)
-_PATH_OF_PAGE = re.compile(r"\.[sx]?html?$", re.IGNORECASE)
-_START_OF_PAGE = re.compile(
+_HTML = regex(r"text/html|application/xhtml\+xml", re.IGNORECASE)
+_UNTYPED = regex(r"$|(application|binary)/octet-stream", re.IGNORECASE)
+_PATH_OF_PAGE = regex(r"\.[sx]?html?$", re.IGNORECASE)
+_START_OF_PAGE = regex(
     rb"(\xef\xbb\xbf)?(?>\s|<!--.*?-->|<\?xml.*?>)*+<(!doctype html|html|head|body|form)[\s>]",
     re.IGNORECASE | re.DOTALL,
 )
-_MARKUP = re.compile(rb"<(!doctype|/?(html|head|body|form|script|meta|h1|div|pre|p|a))\b", re.I)
-_LOGIN_ADDRESS = re.compile(r"(?<![a-z])(log|sign)[-_]?[io]n|\b(o?auth2?|authorize|sso)\b", re.I)
-_BINARY = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
+_MARKUP = regex(rb"<(!doctype|/?(html|head|body|form|script|meta|h1|div|pre|p|a))\b", re.I)
+_LOGIN_ADDRESS = regex(r"(?<![a-z])(log|sign)[-_]?[io]n|\b(o?auth2?|authorize|sso)\b", re.I)
+_BINARY = regex(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
 _SNIFFED_BYTES = 4096
 
 

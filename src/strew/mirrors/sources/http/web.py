@@ -48,6 +48,7 @@ from strew.mirrors.sources.reading.source import (
 )
 from strew.mirrors.sources.reading.stored_first import FindStored, StoredFirst
 from strew.net.payload.window import SourceWindows
+from strew.regexes import regex
 
 DESCRIBING = (
     hdrs.AGE,
@@ -94,11 +95,11 @@ _PARTIAL = (206, 304)
 _WITHOUT_HEAD = frozenset((400, 401, 403, 404, 405, 501))
 """How servers answer a HEAD if they know only GET, or redirect to a link that is signed for it."""
 
-_PAGE = re.compile(r"text/html|[^;]*\+(html|json)", re.IGNORECASE)
-_RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\udc80-\udcff]")
-_NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
-_SHA256 = re.compile(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
+_PAGE = regex(r"text/html|[^;]*\+(html|json)", re.IGNORECASE)
+_RANGE = regex(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
+_CONTROL = regex(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\udc80-\udcff]")
+_NEXT = regex(r'<([^<>]+)>\s*;\s*rel="?next\b')
+_SHA256 = regex(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
 
 
 class Opener(Protocol):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
@@ -32,12 +31,13 @@ from strew.mirrors.sources.reading.remote import (
     mark_of_part,
 )
 from strew.mirrors.sources.reading.retries import SourceRefused
+from strew.regexes import regex
 from strew.tasks import in_thread
 
 LEFT_OUT_MAX = 1000
 """Names of files that were not selected which a caller is told; each report has them."""
 
-_ADDRESS = re.compile(
+_ADDRESS = regex(
     rf"(?:(?P<kind>{'|'.join(KINDS)})/)?(?P<id>[^/@]+(?:/[^/@]+)?)"
     r"(?:@(?P<revision>refs/(?:pr|convert)/[^/]+|[^/]*))?(?:/(?P<path>.*))?"
 )

@@ -44,6 +44,7 @@ from strew.mirrors.sources.login_policy import LoginPolicy
 from strew.mirrors.sources.reading.description import Expected
 from strew.mirrors.sources.reading.retries import BRIEF, HIDDEN, SourceRefused, retried
 from strew.mirrors.sources.reading.stored_first import FindStored
+from strew.regexes import regex
 
 KINDS = ("models", "datasets", "spaces", "kernels")
 
@@ -71,12 +72,12 @@ PARSED_S = 2.0
 ADMITTED_S = 300.0
 """For this long a token counts as good for a file or a list."""
 
-COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+COMMIT = regex(r"[0-9a-f]{40}|[0-9a-f]{64}")
 """Ids of git: SHA-1, or SHA-256 in newer repositories."""
 
 _SHA256_CHARS = 64
-_ID = re.compile(r"(?:\w[\w.-]{0,255}/)?\w[\w.-]{0,255}", re.ASCII)
-_DOTS = re.compile(r"(?:^|[/\\])(?:\.|%2e){1,2}(?:$|[/\\;])", re.IGNORECASE)
+_ID = regex(r"(?:\w[\w.-]{0,255}/)?\w[\w.-]{0,255}", re.ASCII)
+_DOTS = regex(r"(?:^|[/\\])(?:\.|%2e){1,2}(?:$|[/\\;])", re.IGNORECASE)
 _RECURSIVE = "recursive=true&expand=false"
 
 T = TypeVar("T")

@@ -15,6 +15,7 @@ from typing import NamedTuple, Self
 from aiohttp import hdrs
 
 from strew.mirrors.sources.reading.checksums import Stated
+from strew.regexes import regex
 
 SETTLED_S = 2.0
 """A time of modification names one version only if it was this old when the source gave it: the
@@ -22,7 +23,7 @@ file could have been written again within the same second (RFC 9110, section 8.8
 
 VERSION_CHARS = 32
 
-_UNIQUE_ETAG = re.compile(r"[0-9a-f]{32}|\b0x[0-9a-f]{15}", re.IGNORECASE)
+_UNIQUE_ETAG = regex(r"[0-9a-f]{32}|\b0x[0-9a-f]{15}", re.IGNORECASE)
 """Matches the ETags of object stores and repositories: a digest, or Azure's number of a write. The
 shorter ones of nginx, Apache and others are made of a time and a size."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import re
 import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, TypeVar
@@ -16,6 +15,7 @@ from strew.api.formats.mirror_values import SourceReply
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.reading.description import unix_s
+from strew.regexes import regex
 
 BACKOFF = Backoff(first_s=0.5, max_s=8.0)
 
@@ -30,7 +30,7 @@ HIDDEN = frozenset((401, 403, 404))
 
 RATE_LIMIT = "RateLimit"
 
-_USED_UP = re.compile(r";\s*r=0\s*;\s*t=([0-9]{1,9})")
+_USED_UP = regex(r";\s*r=0\s*;\s*t=([0-9]{1,9})")
 """A quota without remaining requests, and the seconds until it is reset: `"api";r=0;t=55`."""
 
 

@@ -21,6 +21,7 @@ from strew.content.image import DOCKER_HUB, Repository, parse_registry
 from strew.errors import ConfigurationError, UsageError
 from strew.logs import Logger
 from strew.mirrors.sources.login_policy import LoginPolicy
+from strew.regexes import regex
 from strew.settings.config import CREDENTIALS
 from strew.store.system.textfile import decode_text
 
@@ -45,7 +46,7 @@ HOW_TO_NAME = (
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 _OAUTH_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
 """The keys that `docker login` in a browser saves beside the login. No registry accepts them."""
-_HELPER = re.compile(r"\w[\w.-]*", re.ASCII)
+_HELPER = regex(r"\w[\w.-]*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,7 @@ from strew.mirrors.sources.http.web import Location, headers_in, pieces_of, refu
 from strew.mirrors.sources.reading.retries import ONCE, SourceRefused
 from strew.mirrors.sources.registry.logins import REFRESH_USER, Login
 from strew.net.payload.window import SourceWindows
+from strew.regexes import regex
 
 Kind = Literal["manifests", "blobs"]
 
@@ -72,10 +73,10 @@ SERVERS_MAX = 3
 redirects."""
 
 
-_PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
-_BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
-_NAME_IN_PATH = re.compile(r"/v2/(.+)/(?:manifests|blobs|tags|referrers)/[^/]+")
-_TOKEN = re.compile(r"[!-~]+")
+_PARAMETER = regex(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
+_BEARER = regex(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
+_NAME_IN_PATH = regex(r"/v2/(.+)/(?:manifests|blobs|tags|referrers)/[^/]+")
+_TOKEN = regex(r"[!-~]+")
 _BLOB_STARTS, _START_BYTES = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"{"), 4
 """The first bytes of gzip, zstd and JSON, and how many are read to recognise them."""
 
