@@ -4,7 +4,6 @@ process a stream that follows from the seed. So does OpenSSL, whose signatures v
 import _ssl
 import contextlib
 import ctypes
-import inspect
 import os
 import random
 from collections.abc import Iterator
@@ -46,29 +45,21 @@ def replacements(scheduler: Scheduler) -> Replacements:
     def generate_key(curve: ec.EllipticCurve) -> ec.EllipticCurvePrivateKey:
         return ec.derive_private_key(1 + int.from_bytes(urandom(curve.key_size // 8 - 1)), curve)
 
-    def signing_without_chance(builder: type) -> object:
-        """The oldest cryptography that strew takes cannot do that."""
-        is_able = "ecdsa_deterministic" in inspect.signature(builder.sign).parameters
-        return partialmethod(builder.sign, ecdsa_deterministic=True) if is_able else builder.sign
+    def ecdsa(self: ec.ECDSA, algorithm: Any, *_: bool, **__: bool) -> None:
+        made(self, algorithm, True)
 
     builders = (
         x509.CertificateBuilder,
         x509.CertificateRevocationListBuilder,
         x509.CertificateSigningRequestBuilder,
     )
-    ecdsa: object = ec.ECDSA.__init__
-    if "deterministic_signing" in inspect.signature(ec.ECDSA).parameters:
-
-        def ecdsa(self: ec.ECDSA, algorithm: Any, *_: bool, **__: bool) -> None:
-            made(self, algorithm, True)
-
     return {
         (os, "urandom"): urandom,
         (random, "_urandom"): urandom,
         (random.Random, "seed"): seed_from_stream,
         (ec, "generate_private_key"): generate_key,
         (ec.ECDSA, "__init__"): ecdsa,
-        **{(builder, "sign"): signing_without_chance(builder) for builder in builders},
+        **{(each, "sign"): partialmethod(each.sign, ecdsa_deterministic=True) for each in builders},
     }
 
 

@@ -29,12 +29,6 @@ from tests.security.certificates.issued import Issuer
 SECRET = Secrets.of(b"d" * 32, b"l" * 32, dialled=True).sending
 
 
-@pytest.fixture(params=sorted({False, slice_cipher.AT_ONCE}))
-def any_library(request, monkeypatch):
-    """Also as with a version of cryptography that takes no slice in one call."""
-    monkeypatch.setattr(slice_cipher, "AT_ONCE", request.param)
-
-
 def encrypted(stream, piece_bytes=1 << 20):
     encryptor, out, found = SliceEncryptor(SECRET), memoryview(bytearray(2 * len(stream) + 99)), b""
     for start in range(0, len(stream), piece_bytes):
@@ -42,7 +36,7 @@ def encrypted(stream, piece_bytes=1 << 20):
     return found
 
 
-def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch, any_library):
+def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch):
     monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 62)
     frames = [slice_of(n, b"abc") for n in range(3)]
     secret, expected = b"dialler" + b"d" * 32 + b"l" * 32, b""
@@ -70,7 +64,7 @@ def test_each_direction_has_its_own_secret_even_with_equal_nonces():
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch, any_library):
+async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch):
     monkeypatch.setattr(slice_cipher, "BYTES_PER_KEY", 500)
     rng = random.Random(seed)
     chunks = [rng.randbytes(rng.choice((1, 15, 16, 48, 700))) for _ in range(12)]
@@ -85,7 +79,7 @@ async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch
 
 
 @pytest.mark.guard("Chunks")
-async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used(any_library):
+async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used():
     wire = encrypted(slice_of(1, b"payload"))
     for place in range(len(wire)):
         changed = bytearray(wire)
@@ -116,9 +110,7 @@ async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
     assert b"".join(part for _, _, part in reader.sink.slices) == data
 
 
-async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
-    tmp_path, monkeypatch, any_library
-):
+async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(tmp_path, monkeypatch):
     contexts, issuer = Mock(wraps=slice_cipher.Cipher), Issuer(tmp_path)
     monkeypatch.setattr(slice_cipher, "Cipher", contexts)
     low, high = [await Station(n, credentials=issuer.named(n)).listen() for n in (LOW, HIGH)]
@@ -127,7 +119,7 @@ async def test_a_chunk_of_one_piece_needs_no_context_at_either_end(
         low.link.send_chunk(header(1, len(data)), lambda: StoredChunk(data))
         await until(lambda: high.owner.chunks)
     assert high.owner.chunks == {1: data}
-    assert contexts.call_count == (0 if slice_cipher.AT_ONCE else 2)
+    assert contexts.call_count == 0
 
 
 @pytest.mark.guard("Chunks")
@@ -150,7 +142,7 @@ async def test_payload_is_plain_only_if_both_sides_allow_it(dialler, listener, t
     assert (b"secret weights" in wire) == (dialler and listener)
 
 
-async def test_a_run_leaves_from_memory_only_if_it_overtakes_nothing(tmp_path, any_library):
+async def test_a_run_leaves_from_memory_only_if_it_overtakes_nothing(tmp_path):
     low, high = await two_linked(Issuer(tmp_path))
     sent = [random.Random(1).randbytes(size) for size in (4 << 20, 200_000, 1000)]
     heads = [header(index, len(data), Role.STREAMED) for index, data in enumerate(sent)]

@@ -30,10 +30,6 @@ KEY_BYTES = 16
 BYTES_PER_KEY = 1 << 36
 """The first header after this many bytes has the next key. RFC 8446, section 5.5, allows 2^38.5."""
 
-AT_ONCE = hasattr(AESGCM, "decrypt_into")
-"""Whether this version of cryptography takes a whole slice in one call, without a copy. A context
-for parts gives the same bytes, but after a sleep it takes as long to make as 100 KB to encrypt."""
-
 _NONCE = struct.Struct(">4xQ")
 
 
@@ -106,11 +102,10 @@ class SliceEncryptor(_Records):
         return filled
 
     def encrypt_frame(self, head: bytes, payload: memoryview, out: memoryview) -> int:
-        """Like `encrypt`, for exactly one header and all of its slice, which is not empty."""
+        """Like `encrypt`, for exactly one header and all of its slice, which is not empty. It needs
+        no context for parts, which after a sleep takes as long to make as 100 KB to encrypt."""
         assert self._slice is None and not self._head
         start = CHUNK_HEADER_BYTES + TAG_BYTES
-        if not AT_ONCE:
-            return self.encrypt(memoryview(head), out) + self.encrypt(payload, out[start:])
         end = start + len(payload) + TAG_BYTES
         nonce = self._header_nonce()  # first, as it may rotate the key
         self._whole.encrypt_into(nonce, head, None, out[:start])
@@ -160,7 +155,7 @@ class SliceDecryptor(_Records):
         """Decrypt all that is left of the slice, and check the tag with which `encrypted` ends."""
         length_bytes = len(encrypted) - TAG_BYTES
         try:
-            if AT_ONCE and self._slice is None:
+            if self._slice is None:
                 self._whole.decrypt_into(self._slice_nonce, encrypted, None, out[:length_bytes])
             else:
                 self.decrypt_part(encrypted[:length_bytes], out)
