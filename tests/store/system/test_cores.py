@@ -57,3 +57,12 @@ def test_results_come_in_order_and_few_wait() -> None:
     assert next(results) == 0
     assert len(taken) <= 5
     assert list(results) == [2 * number for number in range(1, 20)]
+
+
+@pytest.mark.parametrize(("memory_mib", "threads"), [(64 << 10, 64), (1024, 5), (64, 1)])
+def test_all_cores_hash_unless_their_buffers_would_fill_the_memory(
+    monkeypatch: pytest.MonkeyPatch, memory_mib: int, threads: int
+) -> None:
+    monkeypatch.setattr(cores, "available_cores", lambda: 64)
+    monkeypatch.setattr(cores, "available_memory_bytes", lambda: memory_mib << 20)
+    assert cores.readers_for(12 << 20) == threads

@@ -14,9 +14,9 @@ from strew.store.system.threads import ThreadPool
 T = TypeVar("T")
 R = TypeVar("R")
 
-BUFFERS_BYTES_MAX = 48 * 1024 * 1024
-"""Memory of all threads that read and hash at once. Lower: fewer cores are used for large files,
-whose chunks are long; higher: a node that publishes needs more memory."""
+BUFFERS_RATIO = 1 / 16
+"""The share of the available memory that all threads which read and hash may take. It only limits
+them in a small container on a machine with many cores."""
 
 CGROUPS = Path("/sys/fs/cgroup")
 OWN_CGROUP = Path("/proc/self/cgroup")
@@ -84,7 +84,8 @@ def read_ticks() -> Ticks:
 
 def readers_for(buffer_bytes: int) -> int:
     """How many threads may read and hash at once if each needs a buffer of that size."""
-    return max(1, min(available_cores(), BUFFERS_BYTES_MAX // max(1, buffer_bytes)))
+    fitting = int(BUFFERS_RATIO * available_memory_bytes()) // max(1, buffer_bytes)
+    return max(1, min(available_cores(), fitting))
 
 
 def in_order(work: Callable[[T], R], items: Iterable[T], threads: int) -> Generator[R]:
