@@ -12,13 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strew.net.payload.receiving import BufferPool
+from strew.net.payload.sending import enlarge_send_buffer
 from strew.net.payload.window import (
     FAST_BYTES_PER_S,
     FILLING_SENDERS_MAX,
     FILLING_SLACK_S,
     FIT_EVERY_BYTES,
     SLACK_S,
-    SO_BUF_LOCK,
     WIDE_BYTES,
     WINDOW_BYTES_MIN,
     SourceWindows,
@@ -27,6 +27,7 @@ from strew.net.payload.window import (
     window_bytes,
 )
 from strew.net.sockets.limits import MEASURE_S, RateBuckets
+from strew.net.sockets.linux import SO_BUF_LOCK, SOCK_RCVBUF_LOCK
 from tests.net.ends import socket_pair, until
 
 
@@ -178,6 +179,17 @@ def fits_buffers(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, SO_BUF_LOCK, 0)
     except OSError:
         pytest.skip("the kernel fits all buffers by itself (Linux before 5.14)")
+
+
+@pytest.mark.parametrize("locks", [0, SOCK_RCVBUF_LOCK])
+def test_the_kernel_may_enlarge_the_send_buffer_of_a_stream_further(locks: int) -> None:
+    with socket.socket() as sock:
+        fits_buffers(sock)
+        sock.setsockopt(socket.SOL_SOCKET, SO_BUF_LOCK, locks)
+        before = sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+        enlarge_send_buffer(sock)
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) > before
+        assert sock.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK) == locks
 
 
 async def pour(count: int, source: socket.socket, target: socket.socket) -> None:

@@ -13,7 +13,6 @@ import os
 import select
 import socket
 from collections.abc import Callable, Container
-from functools import cache
 from typing import NamedTuple
 
 from strew.errors import NotFoundError
@@ -21,7 +20,7 @@ from strew.logs import Logger
 from strew.net.payload.send_queue import Outgoing, SendQueue, Slicing
 from strew.net.payload.subflows import Subflows
 from strew.net.sockets.limits import ByteRate, RateBuckets
-from strew.net.sockets.linux import TCP_NOTSENT_LOWAT
+from strew.net.sockets.linux import SO_BUF_LOCK, TCP_NOTSENT_LOWAT
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
@@ -51,8 +50,8 @@ time. Its link then does not idle while the process waits for a processor, and t
 wake for the next run. Higher: a slow child is found later."""
 
 STREAM_BUFFER_BYTES = 2 << 20
-"""The send buffer of a stream, which the kernel doubles. Left to itself, it fits the buffer to the
-small window, and takes no whole run."""
+"""The first send buffer of a stream, which the kernel doubles. Left to itself, it fits the buffer
+to the small window, and takes no whole run."""
 
 UNREADABLE_PAUSE_S = 0.5
 """A chunk that cannot be opened, as when the process has no descriptor left, is reported after this
@@ -72,12 +71,15 @@ class ConnectionRates(NamedTuple):
     """The limit for the chunks of background swarms, while no other chunk waits behind them."""
 
 
-@cache
-def _allows_stream_buffer() -> bool:
-    """Whether `net.core.wmem_max` allows it. A smaller fixed buffer would limit the rate."""
-    with socket.socket(socket.AF_UNIX) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
-        return probe.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) >= 2 * STREAM_BUFFER_BYTES
+def enlarge_send_buffer(sock: socket.socket) -> None:
+    """Give a stream its send buffer, as far as `net.core.wmem_max` allows. The kernel may enlarge
+    it further, which a long or fast link needs. Before Linux 5.14 it could not, so nothing is
+    done there."""
+    with contextlib.suppress(OSError):
+        locks = sock.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK)
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) < STREAM_BUFFER_BYTES:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+            sock.setsockopt(socket.SOL_SOCKET, SO_BUF_LOCK, locks)
 
 
 class ChunkSender:
@@ -139,9 +141,7 @@ class ChunkSender:
         """Queue a chunk."""
         if outgoing.header.role == Role.STREAMED and not self._has_streams:
             self._has_streams = True
-            with contextlib.suppress(OSError):
-                if _allows_stream_buffer():
-                    self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+            enlarge_send_buffer(self.socket)
         self._queue.put(outgoing)
         self.wake()
 

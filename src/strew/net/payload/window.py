@@ -27,6 +27,7 @@ from typing import Protocol
 
 from strew.net.payload.stream_window import RTT_MAX_S, StreamWindow
 from strew.net.sockets.limits import RECEIVE_QUEUE_LIMITED_BYTES, ByteRate, RateBuckets
+from strew.net.sockets.linux import SO_BUF_LOCK, SOCK_RCVBUF_LOCK
 from strew.protocol.streams import TREES
 from strew.protocol.zones import network_of
 
@@ -72,10 +73,6 @@ the kernel."""
 
 _UNLIMITED_BYTES = 1 << 30
 """Larger than any window."""
-
-SO_BUF_LOCK, SOCK_RCVBUF_LOCK = 72, 2
-"""Socket option with which the kernel stops resizing a receive buffer, and its value
-(asm-generic/socket.h, Linux 5.14)."""
 
 _INT = struct.Struct("=i")
 
