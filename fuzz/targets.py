@@ -147,7 +147,7 @@ def chunk_header(data: bytes) -> None:
     raw = data[: codec.CHUNK_HEADER_BYTES].ljust(codec.CHUNK_HEADER_BYTES, b"\0")
     with contextlib.suppress(ProtocolError):
         header = codec.unpack_chunk_header(raw)
-        assert 0 <= header.slice_bytes <= codec.SLICE_BYTES_MAX
+        assert 0 <= header.slice_bytes <= codec.CHUNK_BYTES_MAX
         assert header.offset + header.slice_bytes <= header.total <= codec.CHUNK_BYTES_MAX
         assert codec.unpack_chunk_header(codec.pack_chunk_header(header)) == header
 

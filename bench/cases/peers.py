@@ -18,15 +18,18 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from bench.harness.fleet import tls_of
 from strew.content.bitfield import Bitfield, bits_of, indexes_of
 from strew.content.manifest import Manifest
+from strew.errors import UnavailableError
 from strew.net.encryption.secured import RECORD_BYTES_MAX
 from strew.net.encryption.slice_cipher import TAG_BYTES, Secrets, SliceDecryptor, SliceEncryptor
 from strew.net.links.handshake import Handshake
 from strew.protocol.codec import (
+    CHUNK_BYTES_MAX,
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
     RUN_CHUNKS_MAX,
@@ -40,6 +43,7 @@ from strew.protocol.codec import (
     pack_chunk_header,
     unpack_chunk_header,
 )
+from strew.protocol.lanes import FROM_DIALLER, TO_DIALLER, LanesGranted, LanesWanted
 from strew.protocol.messages import Join, PlanMember, Role, Wire, swarm_key_of
 from strew.protocol.streams import TREES, Route, Subscribe
 from strew.protocol_number import PROTOCOL
@@ -48,7 +52,7 @@ from strew.swarm.push.trees import deal, slice_bytes_for
 DEPTH = 10
 """The depth of the trees of 1000 machines, which decides the length of runs."""
 
-FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + SLICE_BYTES_MAX + 2 * TAG_BYTES
+FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX + 2 * TAG_BYTES
 DROPPED = bytearray(FRAME_BYTES_MAX)
 
 
@@ -77,24 +81,24 @@ class Frames:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
+        self.slice_bytes_max = SLICE_BYTES_MAX
 
     def push(self, fd: int, manifest: Manifest, runs: list[range]) -> None:
         """Send runs, one after the other. A slice has whole chunks if they fit, as a node's has."""
-        swarm = swarm_key_of(manifest.id)
+        swarm, most = swarm_key_of(manifest.id), self.slice_bytes_max
         for run in runs:
             total, start, offset = manifest.wire_bytes(run), manifest.offset(run.start), 0
             header = ChunkHeader(TYPE_CHUNK, swarm, run.start, 0, total, Role.STREAMED, 0)
             while offset < total:
                 sizes = (manifest.offset(index + 1) - start - offset for index in run)
-                size = max((n for n in sizes if 0 < n <= SLICE_BYTES_MAX), default=SLICE_BYTES_MAX)
+                size = max((n for n in sizes if 0 < n <= most), default=most)
                 header = header._replace(offset=offset, slice_bytes=size, further=len(run) - 1)
                 self._send_frame(header, fd, start + offset)
                 offset += size
 
-    def drop(self, count: int) -> int:
-        """Receive `count` chunks and discard them. Returns the number of their runs."""
-        runs = 0
-        while count:
+    def drop_run(self) -> int:
+        """Receive a run and discard it. Returns the number of its chunks."""
+        while True:
             header, left = self._receive_header()
             while left:
                 received_bytes = self._connection.recv_into(DROPPED, left, socket.MSG_TRUNC)
@@ -102,8 +106,7 @@ class Frames:
                     raise ConnectionResetError("the relay closed the connection")
                 left -= received_bytes
             if header.offset + header.slice_bytes == header.total:
-                count, runs = count - len(header.indexes), runs + 1
-        return runs
+                return len(header.indexes)
 
     def _send_frame(self, header: ChunkHeader, fd: int, start: int) -> None:
         self._connection.sendall(pack_chunk_header(header), socket.MSG_MORE)
@@ -137,6 +140,8 @@ class EncryptedFrames(Frames):
 
     def _receive_header(self) -> tuple[ChunkHeader, int]:
         raw = self._connection.recv(CHUNK_HEADER_BYTES + TAG_BYTES, socket.MSG_WAITALL)
+        if not raw:
+            raise ConnectionResetError("the node closed the connection")
         header = unpack_chunk_header(self._receiving.decrypt_header(raw))
         if not header.slice_bytes:
             return header, 0
@@ -145,20 +150,24 @@ class EncryptedFrames(Frames):
 
 
 class Link:
-    """Both connections to a node, encrypted as in a fleet. `on_message` is called in a thread
+    """The connections to a node, encrypted as in a fleet. `on_message` is called in a thread
     with each message."""
 
     def __init__(self, port: int, on_message: Callable[[Wire], None]) -> None:
         self._on_message = on_message
         self.node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
         self._control, control = self._dial(port, "control")
-        connection, data = self._dial(port, "data")
-        assert data.peer is not None
-        keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
-        self.data = EncryptedFrames(socket.socket(fileno=connection.detach()), keys)
+        self._port = port
+        self.data = self.lane("data")
         self._using_tls = threading.Lock()
         """OpenSSL does not let one thread read a connection while another one writes to it."""
         threading.Thread(target=self._listen, args=(control.rest,), daemon=True).start()
+
+    def lane(self, channel: str) -> EncryptedFrames:
+        connection, data = self._dial(self._port, channel)
+        assert data.peer is not None
+        keys = Secrets.of(data.own.nonce, data.peer.nonce, dialled=True)
+        return EncryptedFrames(socket.socket(fileno=connection.detach()), keys)
 
     def _dial(self, port: int, channel: str) -> tuple[ssl.SSLSocket, Handshake]:
         connection = tls_of(self.node).wrap_socket(connect(port))
@@ -198,12 +207,30 @@ class Neighbour:
         self._chunks = Bitfield(count, bits_of([i for run in self._runs for i in run], count))
         self._nothing = Bitfield(count).to_wire()
         self._messages: queue.SimpleQueue[Wire] = queue.SimpleQueue()
-        self.link = Link(port, self._messages.put)
+        self._dropped: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self.link = Link(port, self._on_message)
 
-    def wait_for(self, kind: type[Wire]) -> None:
+    def _on_message(self, message: Wire) -> None:
+        if isinstance(message, LanesWanted):
+            self.link.send(LanesGranted(0, message.count, True))
+            for _ in range(message.count):
+                self._drop_from(self.link.lane(TO_DIALLER))
+        else:
+            self._messages.put(message)
+
+    def _drop_from(self, lane: Frames) -> None:
+        def drop() -> None:
+            with suppress(OSError, UnavailableError):  # the node has closed it
+                while True:
+                    self._dropped.put(lane.drop_run())
+
+        threading.Thread(target=drop, daemon=True).start()
+
+    def wait_for(self, kind: type[Wire]) -> Wire:
         """Skip the node's messages up to one of this kind."""
-        while not isinstance(self._messages.get(), kind):
+        while not isinstance(message := self._messages.get(), kind):
             pass
+        return message
 
     def join(self, *, fit: bool = True) -> None:
         """Join the swarm after the node. One that is not `fit` may subscribe without a route."""
@@ -219,14 +246,23 @@ class Neighbour:
         self.wait_for(Subscribe)
 
     def send(self, fd: int) -> int:
-        """Send the stream. Returns the number of its runs."""
-        self.link.data.push(fd, self._manifest, self._runs)
+        """Send the stream on a fast lane. Returns the number of its runs."""
+        self.link.send(LanesWanted(0, 1, True))
+        granted = self.wait_for(LanesGranted)
+        self._lane = self.link.lane(FROM_DIALLER) if granted.count else self.link.data
+        if granted.count and granted.take_long:
+            self._lane.slice_bytes_max = CHUNK_BYTES_MAX
+        self._lane.push(fd, self._manifest, self._runs)
         return len(self._runs)
 
     def receive(self) -> int:
         """Subscribe to the stream, and discard it. Returns the number of its runs."""
         self.link.send(Subscribe(self._swarm, self._chunks.to_wire(), self._nothing))
-        return self.link.data.drop(self._chunks.count)
+        self._drop_from(self.link.data)
+        count, runs = self._chunks.count, 0
+        while count:
+            count, runs = count - self._dropped.get(), runs + 1
+        return runs
 
 
 def main() -> None:
@@ -252,7 +288,8 @@ def main() -> None:
         if kind == "sources":
             Frames(data).push(fd, manifest, runs)
         else:
-            Frames(data).drop(sum(map(len, runs)))
+            for _ in runs:
+                Frames(data).drop_run()
 
     began_s: list[float] = []
     work = with_node if way == "strew" else bare

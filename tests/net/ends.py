@@ -15,6 +15,7 @@ import pytest
 
 from strew.net.links import handshaking
 from strew.net.links.peer import PeerLink
+from strew.net.payload.lane import Lane
 from strew.net.payload.payload_loops import Threads
 from strew.net.payload.receiving import SliceBuffer
 from strew.net.ports import port as port_module
@@ -142,14 +143,16 @@ class Owner:
     def on_message(self, link: PeerLink, message: Wire) -> None:
         self.messages.append((link.peer, message))
 
-    def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
+    def chunk_begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool:
         self.begun.append(header)
         if header.chunk in self.unwanted:
             return False
         self.arriving[header.chunk] = bytearray()
         return True
 
-    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
+    def on_slice(
+        self, link: PeerLink, lane: Lane, header: ChunkHeader, buffer: SliceBuffer
+    ) -> None:
         data = self.arriving[header.chunk]
         assert len(data) == header.offset
         data += buffer.view[: header.slice_bytes]
@@ -160,7 +163,7 @@ class Owner:
         if len(data) == header.total:
             self.chunks[header.chunk] = bytes(self.arriving.pop(header.chunk))
 
-    def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None:
+    def chunk_broken(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> None:
         self.broken.append(header.chunk)
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
@@ -230,6 +233,14 @@ async def two_linked(
     await low.dial(high)
     await until(lambda: high.owner.up)
     return low, high
+
+
+async def add_lanes(sender: Station, receiver: Station, count: int, *, are_fast=True) -> None:
+    """Give a link further lanes in one direction."""
+    assert sender.port.lane_policy.ask(sender.link, count, are_fast=are_fast)
+    await until(
+        lambda: len(sender.link.lanes.sending) == len(receiver.link.lanes.receiving) == count
+    )
 
 
 def socket_pair(segment_bytes: int = 0) -> tuple[socket.socket, socket.socket]:

@@ -318,7 +318,7 @@ def header(**fields: int) -> bytes:
         header(offset=0xFFFFFFFF),
         header(total=999),
         header(total=CHUNK_BYTES_MAX + 1),
-        header(total=CHUNK_BYTES_MAX, slice_bytes=SLICE_BYTES_MAX + 1),
+        header(total=CHUNK_BYTES_MAX, slice_bytes=CHUNK_BYTES_MAX + 1),
         header(kind=TYPE_BREAK, slice_bytes=10),
         b"\x00\x00\x00\x00" + header()[4:],
         b"\x00\x00\x00\x17" + header()[4:],

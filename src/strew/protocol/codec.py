@@ -23,6 +23,7 @@ import msgspec
 from strew.errors import ProtocolError
 from strew.protocol.gateways import Enrol, Feeders, Fetching, Gateway, Inlet
 from strew.protocol.hidden import ManifestPart, ManifestWanted, NarrowPath, NewName
+from strew.protocol.lanes import LANE_CHANNELS, LanesGranted, LanesWanted
 from strew.protocol.messages import (
     BadChunk,
     Cancel,
@@ -40,7 +41,7 @@ from strew.protocol.messages import (
     Wire,
     ZoneText,
 )
-from strew.protocol.pacing import Claims, Echo, Pace, Priority, SubflowOffer
+from strew.protocol.pacing import Claims, Echo, Pace, Priority
 from strew.protocol.packing import Unpacks
 from strew.protocol.paths import Attached, Filler, Stretched
 from strew.protocol.resting import Rest
@@ -59,7 +60,7 @@ HANDSHAKE_FRAME_BYTES_MAX = 1024
 
 SLICE_BYTES_MAX = 3 << 19
 """Maximum payload of a frame, which is also the size of a receive buffer. Chunks have 1 MiB on
-average and mostly fit into one slice."""
+average and mostly fit into one slice. A lane that takes long slices has no such limit."""
 
 INTERLEAVED_MAX = 8
 """Chunks that may be unfinished on a data connection, each of another swarm."""
@@ -111,7 +112,8 @@ _TYPES: dict[int, type[Wire]] = {
     0x2B: Claims,
     0x2C: Unpacks,
     0x2D: Rest,
-    0x2F: SubflowOffer,
+    0x2E: LanesWanted,
+    0x2F: LanesGranted,
     0x30: Route,
     0x31: Unroute,
     0x32: Subscribe,
@@ -223,7 +225,7 @@ def decode_hello(body: bytes) -> Hello:
         raise ProtocolError(
             "HELLO from a peer has an invalid id: ids are hex digits, 32 for the node"
         )
-    if hello.channel not in ("control", "data", "stripe") or not 0 <= hello.port <= 65535:
+    if hello.channel not in ("control", "data", *LANE_CHANNELS) or not 0 <= hello.port <= 65535:
         raise ProtocolError("HELLO from a peer has an unknown channel or a port out of range")
     if len(hello.nonce) != 32:
         raise ProtocolError("HELLO from a peer has a nonce that is not 32 bytes")
@@ -253,7 +255,7 @@ def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
         raise ProtocolError(
             f"frame of type {kind} on a data connection; only chunks are allowed there"
         )
-    if not 0 <= slice_bytes <= SLICE_BYTES_MAX or total > CHUNK_BYTES_MAX:
+    if slice_bytes < 0 or total > CHUNK_BYTES_MAX:
         raise ProtocolError(f"slice of {slice_bytes} bytes of a chunk of {total}: too large")
     if offset + slice_bytes > total or (kind == TYPE_CHUNK) != (slice_bytes > 0):
         raise ProtocolError(f"slice of {slice_bytes} bytes at {offset} in a chunk of {total}")

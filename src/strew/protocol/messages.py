@@ -141,7 +141,8 @@ class Nack(Wire, frozen=True, array_like=True, gc=False):
 
 
 class Cancel(Wire, frozen=True, array_like=True, gc=False):
-    """Do not send this chunk, unless you have begun: it came from another peer."""
+    """Do not send this chunk, unless you have begun: it came from another peer. From a far peer
+    that was asked for the chunk, it says that the chunk will not come."""
 
     index: int
 
@@ -303,7 +304,8 @@ class ChunkRotten(Event, frozen=True, gc=False):
 
 class ChunkSent(Event, frozen=True, gc=False):
     """Nearly all of a `SendChunk` has left this machine: the next one may start. A run may be
-    reported in parts. For `saved_bytes` see `ChunkStored`."""
+    reported in parts. For `saved_bytes` see `ChunkStored`. The link sends this many `lanes` at
+    once. If they `are_long`, each takes a whole run in one slice."""
 
     peer: PeerId
     swarm: int
@@ -311,6 +313,8 @@ class ChunkSent(Event, frozen=True, gc=False):
     saved_bytes: int = 0
     count: int = 1
     role: int = Role.SERVED
+    lanes: int = 1
+    are_long: bool = False
 
 
 class ChunkNotSent(Event, frozen=True, gc=False):

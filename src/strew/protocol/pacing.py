@@ -57,11 +57,6 @@ class Echo(Wire, frozen=True, array_like=True, gc=False):
     rtt_us: Number = 0
 
 
-class SubflowOffer(Wire, frozen=True, array_like=True, gc=False):
-    """The sender accepts subflows for this link (strew.net.links.subflow_policy). It is about no
-    swarm."""
-
-
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What one machine wants of its site's link, for the next `life_ms`. The highest `version`
     holds. `limit` is its setting `site-rate`."""
@@ -80,4 +75,4 @@ class Claims(Wire, frozen=True, array_like=True, gc=False):
     claims: Annotated[list[Claim], msgspec.Meta(max_length=CLAIMS_MAX)]
 
 
-PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims, SubflowOffer))
+PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims))

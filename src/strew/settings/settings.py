@@ -407,13 +407,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "payload-threads",
             parse_count_or_auto,
-            "threads that receive and send chunks; auto: one for each core once the main thread is "
-            "busy, 0: the main thread",
+            "threads that receive and send chunks; auto: one for each core on fast links, "
+            "0: the main thread",
             default="auto",
             unit="threads",
             highest=8,
-            raising="uses more cores whatever the load; ignored with a rate limit",
-            lowering="saves up to a quarter of the processor time for each chunk",
+            raising="uses more cores whatever the rate; ignored with a rate limit",
+            lowering="saves memory; with 0, fast links cost more processor time",
         ),
     ]
     neighbours: Annotated[

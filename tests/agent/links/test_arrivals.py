@@ -34,19 +34,17 @@ class Main:
     """A connection on the main loop."""
 
     is_main = True
-    has_spare_core = False
 
     def run(self, call: Any, *args: Any) -> None:
         call(*args)
 
-    run_on_main = run
+    run_on_main = run_on_main_later = run
 
 
 class Beside:
     """A payload loop: the main loop hears of it when the test says so."""
 
     is_main = False
-    has_spare_core = False
 
     def __init__(self) -> None:
         self.callbacks: list[Any] = []
@@ -57,12 +55,16 @@ class Beside:
     def run_on_main(self, call: Any, *args: Any) -> None:
         self.callbacks.append(partial(call, *args))
 
+    run_on_main_later = run_on_main
+
     def deliver(self) -> None:
         while self.callbacks:
             self.callbacks.pop(0)()
 
 
 class Link:
+    """Also stands for its lane."""
+
     def __init__(self, peer: PeerId, data_loop: Any) -> None:
         self.peer = peer
         self.data_loop = data_loop
@@ -128,7 +130,7 @@ class Parts:
     def _tell(self, event: Event) -> None:
         self.events.append(event)
         if self.arrivals.fresh is not None:
-            self.fresh.append(bytes(self.arrivals.fresh[1]))
+            self.fresh.append(bytes(self.arrivals.fresh[1].view))
 
     def _wants(self, event: ChunkArriving) -> bool:
         self.arriving_from.append(event.peer)
@@ -148,7 +150,7 @@ class Parts:
         return ChunkHeader(TYPE_CHUNK, self.key, 0, 0, size, role, size)
 
     def begins(self, link: Link, role: Role = Role.SERVED) -> bool:
-        return self.arrivals.begins(link, self.header(role))  # type: ignore[arg-type]
+        return self.arrivals.begins(link, link, self.header(role))  # type: ignore[arg-type]
 
     def comes(self, link: Link, *, damaged: bool = False) -> None:
         """The slice."""
@@ -177,7 +179,7 @@ class Parts:
             slice_bytes=min(slice_bytes, len(data)),
             further=len(run) - 1,
         )
-        is_wanted = self.arrivals.begins(link, header)
+        is_wanted = self.arrivals.begins(link, link, header)
         for offset in range(0, len(data), slice_bytes):
             self.now_s += self.slice_s
             view = memoryview(data)[offset : offset + slice_bytes]
@@ -209,7 +211,7 @@ def test_an_unwanted_chunk_is_not_stored(tmp_path: Path) -> None:
     parts = Parts(tmp_path, wants=False)
     assert not parts.receive()
     assert (parts.events, parts.counted, parts.released) == ([], [], 1)
-    assert not parts.arrivals.give_up(parts.link)
+    assert not parts.arrivals.give_up([parts.link])
 
 
 def test_a_damaged_chunk_is_reported_to_the_node(tmp_path: Path) -> None:
@@ -298,7 +300,7 @@ def test_a_lost_link_gives_its_chunk_back_and_the_node_hears_no_more_of_it(parts
     one, other = Link(PEER, Beside()), Link(OTHER, Beside())
     assert parts.begins(one, Role.PROBE)
     one.closed = True
-    assert parts.arrivals.give_up(one)  # type: ignore[arg-type]
+    assert parts.arrivals.give_up([one])  # type: ignore[arg-type]
     one.data_loop.deliver()
     assert (parts.arriving_from, parts.events) == ([], [])
     assert parts.begins(other, Role.PROBE)
@@ -307,7 +309,7 @@ def test_a_lost_link_gives_its_chunk_back_and_the_node_hears_no_more_of_it(parts
 def test_a_chunk_that_is_not_in_the_manifest_ends_the_connection(parts: Parts) -> None:
     header = parts.header()._replace(chunk=99)
     with pytest.raises(ProtocolError, match="chunk 99 of"):
-        parts.arrivals.begins(Link(PEER, Beside()), header)  # type: ignore[arg-type]
+        parts.arrivals.begins(parts.link, Link(PEER, Beside()), header)
 
 
 # --- runs -----------------------------------------------------------------------------------------
@@ -395,7 +397,7 @@ def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
     parts = Parts(tmp_path, has=has)
     size = sum(parts.manifest.lengths[1:4])
     header = parts.header(Role.STREAMED)._replace(chunk=1, total=size, further=2)
-    assert parts.arrivals.begins(Link(PEER, Beside()), header) == is_taken
+    assert parts.arrivals.begins(parts.link, Link(PEER, Beside()), header) == is_taken
 
 
 @pytest.mark.parametrize(
@@ -409,14 +411,16 @@ def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
 )
 def test_a_run_that_cannot_be_ends_the_connection(parts: Parts, fields: dict, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
-        parts.arrivals.begins(parts.link, parts.header(Role.STREAMED)._replace(**fields))
+        parts.arrivals.begins(
+            parts.link, parts.link, parts.header(Role.STREAMED)._replace(**fields)
+        )
 
 
 def test_a_slice_that_a_download_limit_has_split_does_not_leave_from_memory(tmp_path) -> None:
     parts = Parts(tmp_path)
     data = b"".join(parts.full.read(parts.manifest.id, index) for index in range(2))
     header = parts.header(Role.STREAMED)._replace(total=len(data), slice_bytes=len(data), further=1)
-    parts.arrivals.begins(parts.link, header)
+    parts.arrivals.begins(parts.link, parts.link, header)
     for offset, part in ((0, data[:1000]), (1000, data[1000:])):
         buffer = SimpleNamespace(view=memoryview(part.ljust(len(data))), release=lambda: None)
         split = header._replace(offset=offset, slice_bytes=len(part))

@@ -5,7 +5,6 @@ import asyncio
 import os
 import random
 from contextlib import closing
-from types import SimpleNamespace
 
 import pytest
 
@@ -37,6 +36,7 @@ SLOW, FAST = 20e6, 2e9
 
 class Link:
     host, is_far, tunnel_rtt_s, is_sending, closed = "", False, None, False, False
+    sends_long = False
 
     def __init__(self, peer, rate_limit=None):
         self.peer, self.rate_limit, self.delivery_rate = peer, rate_limit, FAST
@@ -404,7 +404,7 @@ async def test_only_the_very_run_that_has_come_is_sent_from_memory(node):
     came = ChunkHeader(TYPE_CHUNK, node.swarm, 2, 0, 9, Role.STREAMED, 9)._replace(further=1)
 
     def is_sent(link, swarm=node.swarm, index=2, count=2, slices=1):
-        link.data = SimpleNamespace(send_at_once=lambda header, data: True)
+        link.send_at_once = lambda header, data: True
         action = SendChunk(link.peer, swarm, index, Role.STREAMED, count, slices)
         return node.sending.send_fresh(link, action, came, memoryview(bytes(9)))
 

@@ -148,9 +148,10 @@ async def test_a_run_leaves_from_memory_only_if_it_overtakes_nothing(tmp_path):
     heads = [header(index, len(data), Role.STREAMED) for index, data in enumerate(sent)]
     whole, buffer = heads[1]._replace(slice_bytes=len(sent[1])), memoryview(bytearray(sent[1]))
     low.link.send_chunk(heads[0], lambda: StoredChunk(sent[0]))
-    assert not low.link.data.send_at_once(whole, buffer)
+    lent = Mock(view=buffer)
+    assert not low.link.send_at_once(whole, lent)
     await until(lambda: high.owner.chunks and low.owner.sent)
-    assert low.link.data.send_at_once(whole, buffer)
+    assert low.link.send_at_once(whole, lent) and lent.release.called
     buffer[:] = bytes(len(buffer))  # the next slice is received into it
     low.link.send_chunk(heads[2], lambda: StoredChunk(sent[2]))
     await until(lambda: len(high.owner.chunks) == len(low.owner.sent) == 3)

@@ -119,7 +119,13 @@ async def test_when_all_buffers_are_in_use_the_sender_is_held_and_nothing_is_los
 ) -> None:
     low, high = await two_linked(tls)
     high.owner.kept = []
-    high.link.data_loop.pool.limit = 2
+    if threads := ends.PAYLOAD_LOOPS:
+        await ends.add_lanes(low, high, 1)
+    loop = high.link.lanes.all[-1].data_loop
+    assert loop.is_main != bool(threads)
+    loop.pool.limit = 2
+    low.link.lanes._first_until_s = 0.0
+    low.port.lane_policy.on_sent = lambda link: None  # it gets no further lane
     for index in range(12):
         low.link.send_chunk(
             header(index, SLICE_BYTES_MAX), lambda: StoredChunk(noise(SLICE_BYTES_MAX))
@@ -128,7 +134,7 @@ async def test_when_all_buffers_are_in_use_the_sender_is_held_and_nothing_is_los
     assert len(high.owner.chunks) == 2 and len(low.owner.sent) < 12
     kept, high.owner.kept = high.owner.kept, None
     for buffer in kept:
-        high.link.data_loop.run(buffer.release)
+        loop.run(buffer.release)
     await until(lambda: len(high.owner.chunks) == 12)
     assert all(data == noise(SLICE_BYTES_MAX) for data in high.owner.chunks.values())
     await low.port.close()

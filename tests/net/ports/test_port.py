@@ -15,7 +15,7 @@ from aiohttp import web
 from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.net.links import handshaking
 from strew.net.links.handshake import Handshake
-from strew.net.payload.data import DataConnection
+from strew.net.payload.lane import Lane
 from strew.net.ports import port as port_module
 from strew.net.ports.clients import ClientConnections
 from strew.net.ports.port import Identity
@@ -77,8 +77,8 @@ async def test_a_backlog_allows_a_trial_of_the_window() -> None:
     low, high = await two_linked()
     low.link.send(Backlog(SWARM))
     await exchange_messages(low, high)
-    assert high.link.data._window.stream.has_backlog
-    assert not low.link.data._window.stream.has_backlog
+    assert high.link.lanes.first.window.stream.has_backlog
+    assert not low.link.lanes.first.window.stream.has_backlog
     await close(low, high)
 
 
@@ -409,7 +409,7 @@ async def test_a_link_that_cannot_be_set_up_does_not_prevent_the_next_one(
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: errors.append(context["exception"]))
     with monkeypatch.context() as patch:
-        patch.setattr(DataConnection, "open", fail)
+        patch.setattr(Lane, "__init__", fail)
         with pytest.raises(UnavailableError, match="a bug"):
             await low.dial(high)
     assert errors and not low.port.links

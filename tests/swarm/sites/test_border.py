@@ -76,9 +76,8 @@ class History:
         match rng.choices(list(moves), list(moves.values()))[0]:
             case "send":
                 self.send(name)
-            case "skip" if far.arriving is None and len(far.requested) > 1:
-                del far.requested[0]
-                self.send(name)
+            case "skip" if far.requested:
+                self.check(board.cancels(name, far.requested.pop(0)))
             case "refuse" if far.requested:
                 far.have.remove(index := far.requested.pop())
                 self.check(board.refuses(name, index))
@@ -101,7 +100,11 @@ class History:
                 )
             case "sent" if far.awaited:
                 far.awaited.remove(index := min(far.awaited))
-                self.check(rng.choice((board.sent, board.not_sent))(name, index))
+                end = rng.choice((board.sent, board.not_sent))
+                lines = end(name, index)
+                if end == board.not_sent:
+                    lines.remove(f"{name}: Cancel {index}")
+                self.check(lines)
             case "leave":
                 self.leave(name)
 

@@ -266,11 +266,12 @@ def test_no_sender_is_late_when_all_slow_down():
     assert not containing(board.wait(10.0), "Cancel")
 
 
-def test_a_chunk_that_a_sender_skips_is_requested_again():
+def test_a_chunk_is_requested_again_if_its_sender_leaves_it_out_but_not_if_it_is_overtaken():
     board, at_x, at_w = two_senders()
-    assert at_x[0] in requests(board.begins("x", at_x[1]) + board.wait(0.1), "x") + requests(
-        board.brings("w", at_w[0]), "w"
-    )
+    lines = board.begins("x", at_x[1]) + board.wait(0.1) + board.brings("w", at_w[0])
+    assert at_x[0] not in requests(lines, "x") + requests(lines, "w")
+    lines = board.cancels("x", at_x[0]) + board.wait(0.1) + board.brings("w", at_w[1])
+    assert at_x[0] in requests(lines, "x") + requests(lines, "w")
 
 
 def test_a_bad_chunk_from_another_site_is_requested_elsewhere():

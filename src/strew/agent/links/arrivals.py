@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -21,10 +21,11 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
 from strew.logs import Logger
 from strew.net.links.peer import PeerLink
+from strew.net.payload.lane import Lane
 from strew.net.payload.passing import PassingChunk
-from strew.net.payload.payload_loops import DataLoop
+from strew.net.payload.payload_loops import DataLoop, Lent
 from strew.net.payload.receiving import SliceBuffer
-from strew.protocol.codec import RUN_CHUNKS_MAX, SLOW_RUN_S, ChunkHeader
+from strew.protocol.codec import RUN_CHUNKS_MAX, SLICE_BYTES_MAX, SLOW_RUN_S, ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
@@ -40,8 +41,8 @@ from strew.store.values import ChunkWriter
 from strew.telemetry.protocol import ChunkSource
 
 APART_BYTES_MIN = 256 << 10
-"""Slices from this size on are hashed and written in a second thread while their loop receives the
-next one, if a core is free for it. Lower: handing over costs more than it gains."""
+"""Records of chunks from this size on are decoded in a second thread, as that would hold up their
+loop. Lower: handing over costs more than it gains."""
 
 PASSING_MAX = 8
 """Chunks that are sent on from memory while they arrive. Further ones are stored first."""
@@ -57,9 +58,10 @@ _log = Logger(__name__)
 
 
 class Arrival:
-    """A chunk or a run that is being received on a link."""
+    """A chunk or a run that is being received on a lane."""
 
-    def __init__(self, manifest: Manifest, header: ChunkHeader, now: float) -> None:
+    def __init__(self, peer: PeerId, manifest: Manifest, header: ChunkHeader, now: float) -> None:
+        self.peer = peer
         self.manifest = manifest
         self.artifact = manifest.id
         self.swarm = header.swarm
@@ -128,7 +130,7 @@ class Claimed:
 class Arrivals:
     """Receives the chunks that arrive on links, and tells the node how each ended.
 
-    A link receives one chunk or run of a swarm at a time. A run counts when all of it is stored,
+    A lane receives one chunk or run of a swarm at a time. A run counts when all of it is stored,
     and a slow one in parts.
 
     A chunk is received, verified and written on the event loop of its connection. The node decides
@@ -165,12 +167,12 @@ class Arrivals:
         self._unpacking = unpacking
         self._on_disk_error = on_disk_error
         self._on_stored = on_stored
-        self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
-        """The running arrivals, by link and swarm. Each entry is changed on the loop of its link
+        self._by_lane: dict[Lane, dict[int, Arrival]] = {}
+        """The running arrivals, by lane and swarm. Each entry is changed on the loop of its lane
         only."""
         self.passing: dict[tuple[int, int], PassingChunk] = {}
         """By swarm and index, for the main loop."""
-        self.fresh: tuple[ChunkHeader, memoryview] | None = None
+        self.fresh: tuple[ChunkHeader, Lent] | None = None
         """The verified chunk or run of which the node is just being told, if it is in memory."""
         self._claimed = Claimed()
         self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
@@ -182,11 +184,12 @@ class Arrivals:
 
     # --- main loop -------------------------------------------------------------------------------
 
-    def give_up(self, link: PeerLink) -> bool:
+    def give_up(self, lanes: Sequence[Lane]) -> bool:
         """Drop the unfinished chunks of a link that is gone, without telling the node. Returns
         whether it had any."""
-        is_unfinished = link in self._by_link
-        link.data_loop.run(self._drop_all, link)
+        is_unfinished = any(lane in self._by_lane for lane in lanes)
+        for lane in lanes:
+            lane.data_loop.run(self._drop_all, lane)
         return is_unfinished
 
     def _began(
@@ -201,7 +204,7 @@ class Arrivals:
             arrival.is_unwanted = True
         elif not is_taken:
             self._release(arrival)
-            self._aborted(event.peer, arrival)
+            self._aborted(arrival)
 
     def _ask(self, arrival: Arrival, event: ChunkArriving) -> bool:
         """Return whether the node wants a chunk. It may begin to send it on at once."""
@@ -227,9 +230,9 @@ class Arrivals:
             self._claimed.give_back(arrival.swarm, arrival.claimed)
             arrival.claimed = None
 
-    # --- the link's loop -------------------------------------------------------------------------
+    # --- the lane's loop -------------------------------------------------------------------------
 
-    def begins(self, link: PeerLink, header: ChunkHeader) -> bool:
+    def begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool:
         """Return whether a chunk is wanted. Raises ProtocolError if there is no such chunk."""
         manifest = self._manifests.get(header.swarm)
         if manifest is None or self._driver.node is None:
@@ -237,26 +240,31 @@ class Arrivals:
         _check_length(manifest, header)
         if link.is_far or link.is_stretched:
             count = self._sampler.entered.on_chunk
-            link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
-        self._drop(link, header.swarm)
-        arrival = Arrival(manifest, header, self._driver.now())
-        if header.slice_bytes < header.total and self._is_subscribed(header):
+            lane.data_loop.run_on_main_later(count, link, manifest.id, link.received_bytes)
+        self._drop(lane, header.swarm)
+        arrival = Arrival(link.peer, manifest, header, self._driver.now())
+        # Only a chunk that is cut for the sake of a plan or a slow link is worth a copy in memory.
+        is_cut = header.slice_bytes < min(header.total, SLICE_BYTES_MAX)
+        if is_cut and self._is_subscribed(header):
             with contextlib.suppress(OSError):  # it is then sent from the file
                 arrival.passing = PassingChunk(header)
         event = ChunkArriving(
             *(link.peer, header.swarm, header.chunk, header.role, 1 + header.further),
             is_passing=arrival.passing is not None,
         )
-        if link.data_loop.is_main:
-            self._keep(link, arrival)  # `wants` may close the link
+        if lane.data_loop.is_main:
+            self._keep(lane, arrival)  # `wants` may close the link
             is_wanted = self._ask(arrival, event)
         else:
             is_wanted = self._claim(arrival, again=header.role in (Role.SERVED, Role.STREAMED))
-            link.data_loop.run_on_main(self._began, link, arrival, event, is_wanted)
+            is_plain = header.role == Role.STREAMED and header.slice_bytes == header.total
+            loop = lane.data_loop  # the node hears of such a run once, when it is stored
+            run = loop.run_on_main_later if is_wanted and is_plain else loop.run_on_main
+            run(self._began, link, arrival, event, is_wanted)
             if is_wanted:
-                self._keep(link, arrival)
+                self._keep(lane, arrival)
         if not is_wanted:
-            self._forget(link, header.swarm)
+            self._forget(lane, header.swarm)
         return is_wanted
 
     def _is_subscribed(self, header: ChunkHeader) -> bool:
@@ -279,44 +287,44 @@ class Arrivals:
                 return True
         return False
 
-    def _keep(self, link: PeerLink, arrival: Arrival) -> None:
-        self._by_link.setdefault(link, {})[arrival.swarm] = arrival
+    def _keep(self, lane: Lane, arrival: Arrival) -> None:
+        self._by_lane.setdefault(lane, {})[arrival.swarm] = arrival
 
-    def _find(self, link: PeerLink, swarm: int) -> Arrival | None:
-        return self._by_link.get(link, {}).get(swarm)
+    def _find(self, lane: Lane, swarm: int) -> Arrival | None:
+        return self._by_lane.get(lane, {}).get(swarm)
 
-    def _forget(self, link: PeerLink, swarm: int) -> Arrival | None:
-        arrivals = self._by_link.get(link, {})
+    def _forget(self, lane: Lane, swarm: int) -> Arrival | None:
+        arrivals = self._by_lane.get(lane, {})
         arrival = arrivals.pop(swarm, None)
         if not arrivals:
-            self._by_link.pop(link, None)
+            self._by_lane.pop(lane, None)
         return arrival
 
-    def _drop_all(self, link: PeerLink) -> None:
-        for swarm in list(self._by_link.get(link, ())):
-            self._drop(link, swarm)
+    def _drop_all(self, lane: Lane) -> None:
+        for swarm in list(self._by_lane.get(lane, ())):
+            self._drop(lane, swarm)
 
-    def _drop(self, link: PeerLink, swarm: int) -> Arrival | None:
-        """End the unfinished chunk of a swarm on a link."""
-        arrival = self._forget(link, swarm)
+    def _drop(self, lane: Lane, swarm: int) -> Arrival | None:
+        """End the unfinished chunk of a swarm on a lane."""
+        arrival = self._forget(lane, swarm)
         if arrival is not None:
             if arrival.done_bytes:
-                self._thread_of(link).submit(arrival.abort, lambda result, error: None)
-            link.data_loop.run_on_main(self._release, arrival)
+                self._thread_of(lane).submit(arrival.abort, lambda result, error: None)
+            lane.data_loop.run_on_main(self._release, arrival)
         return arrival
 
-    def _thread_of(self, link: PeerLink) -> StoreThread:
-        """The store thread that writes for the event loop of a link."""
-        if link.data_loop.is_main:
+    def _thread_of(self, lane: Lane) -> StoreThread:
+        """The store thread that writes for the event loop of a lane."""
+        if lane.data_loop.is_main:
             return self._storing
-        thread = self._threads.get(link.data_loop)
+        thread = self._threads.get(lane.data_loop)
         if thread is None:
             thread = StoreThread(asyncio.get_running_loop(), SLOW_BESIDE_S)
-            self._threads[link.data_loop] = thread
+            self._threads[lane.data_loop] = thread
         return thread
 
-    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
-        arrival = self._find(link, header.swarm)
+    def on_slice(self, lane: Lane, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        arrival = self._find(lane, header.swarm)
         if (
             arrival is None
             or arrival.indexes.start != header.chunk
@@ -326,7 +334,7 @@ class Arrivals:
             return
         if arrival.is_unwanted:
             buffer.release()
-            self._drop(link, header.swarm)
+            self._drop(lane, header.swarm)
             return
         arrival.done_bytes += header.slice_bytes
         data = buffer.view[: header.slice_bytes]
@@ -334,20 +342,19 @@ class Arrivals:
         if (passing := arrival.passing) is not None:
             passing.append(data)
         if last:
-            self._forget(link, header.swarm)
+            self._forget(lane, header.swarm)
         work: Work = partial(self._store_slice, arrival, data)
-        done = partial(self._written, link, arrival, header, buffer, last)
-        apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
-        if last and arrival.form & Form.RECORD:  # decoding a long chunk would hold up the loop
-            apart = arrival.manifest.lengths[header.chunk] >= APART_BYTES_MIN
-        self._thread_of(link).submit(work, done, apart=apart)
+        done = partial(self._written, lane, arrival, header, buffer, last)
+        is_record = last and bool(arrival.form & Form.RECORD)
+        apart = is_record and arrival.manifest.lengths[header.chunk] >= APART_BYTES_MIN
+        self._thread_of(lane).submit(work, done, apart=apart)
         if passing is not None and not last:
-            link.data_loop.run_on_main(passing.wake)
+            lane.data_loop.run_on_main(passing.wake)
 
-    def broken(self, link: PeerLink, header: ChunkHeader) -> None:
-        arrival = self._drop(link, header.swarm)
+    def broken(self, lane: Lane, header: ChunkHeader) -> None:
+        arrival = self._drop(lane, header.swarm)
         if arrival is not None:
-            link.data_loop.run_on_main(self._aborted, link.peer, arrival)
+            lane.data_loop.run_on_main(self._aborted, arrival)
 
     def _store_slice(self, arrival: Arrival, data: memoryview) -> bool:
         """Write a slice, and measure the time. Returns False if an earlier slice has failed. This
@@ -415,7 +422,7 @@ class Arrivals:
 
     def _written(
         self,
-        link: PeerLink,
+        lane: Lane,
         arrival: Arrival,
         header: ChunkHeader,
         buffer: SliceBuffer,
@@ -423,48 +430,53 @@ class Arrivals:
         is_written: Any,
         error: BaseException | None,
     ) -> None:
-        """Handle the result of writing a slice."""
-        if (
-            is_written
-            and arrival.is_verified
-            and header.slice_bytes == header.total
-            and link.data_loop.is_main
-        ):
-            self.fresh = header, buffer.view[: header.total]
+        """Handle the result of writing a slice. A stream keeps its buffer until it is sent on."""
+        is_whole = is_written and arrival.is_verified and header.slice_bytes == header.total
+        if is_whole and header.role == Role.STREAMED:
+            lent = Lent(buffer, header.total, lane.data_loop)
+            lane.data_loop.run_on_main(self._stored_fresh, arrival, header, lent)
+            return
         try:
-            self._report(link, arrival, bool(is_written), last, error)
+            self._report(lane, arrival, bool(is_written), last, error)
         finally:
-            if link.data_loop.is_main:
-                self.fresh = None
             buffer.release()
 
     def _report(
         self,
-        link: PeerLink,
+        lane: Lane,
         arrival: Arrival,
         is_written: bool,
         last: bool,
         error: BaseException | None,
     ) -> None:
         spent_s, arrival.store_s = arrival.store_s, 0.0
-        link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
+        lane.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
         if error is not None:
-            if self._find(link, arrival.swarm) is arrival:
-                self._forget(link, arrival.swarm)  # its other slices are discarded
-            link.data_loop.run_on_main(self._refused, link.peer, arrival, error)
+            if self._find(lane, arrival.swarm) is arrival:
+                self._forget(lane, arrival.swarm)  # its other slices are discarded
+            lane.data_loop.run_on_main(self._refused, arrival, error)
         elif last and is_written:
-            link.data_loop.run_on_main(self._stored, link.peer, arrival)
+            lane.data_loop.run_on_main(self._stored, arrival)
         elif is_written and self._driver.now() - arrival.began_s > SLOW_RUN_S:
-            link.data_loop.run_on_main(self._tell_stored, link.peer, arrival, arrival.index)
+            lane.data_loop.run_on_main(self._tell_stored, arrival, arrival.index)
 
     # --- main loop: the end of a chunk -----------------------------------------------------------
 
-    def _stored(self, peer: PeerId, arrival: Arrival) -> None:
-        self._tell_stored(peer, arrival, arrival.indexes.stop)
+    def _stored_fresh(self, arrival: Arrival, header: ChunkHeader, data: Lent) -> None:
+        self.fresh = header, data
+        try:
+            self._sampler.add_work_time(arrival.artifact, arrival.store_s)
+            self._stored(arrival)
+        finally:
+            self.fresh = None
+            data.release()
+
+    def _stored(self, arrival: Arrival) -> None:
+        self._tell_stored(arrival, arrival.indexes.stop)
         self._end_passing(arrival, is_verified=arrival.is_verified)
         self._release(arrival)
 
-    def _tell_stored(self, peer: PeerId, arrival: Arrival, end: int) -> None:
+    def _tell_stored(self, arrival: Arrival, end: int) -> None:
         """Tell the node that the chunks before `end` are stored."""
         first, saved_bytes = arrival.untold.start, 0
         if end <= first:
@@ -472,33 +484,35 @@ class Arrivals:
         arrival.untold = range(end, arrival.indexes.stop)
         if arrival.form & Form.RECORD:
             saved_bytes = arrival.manifest.wire_length(first) - arrival.total_bytes
-        self._count(arrival, range(first, end), peer, saved_bytes)
+        self._count(arrival, range(first, end), saved_bytes)
         if arrival.form:
             node = self._driver.node
-            is_far = node is not None and node.sites.is_far(peer)
+            is_far = node is not None and node.sites.is_far(arrival.peer)
             self._unpacking.on_stored(
                 arrival.manifest, first, arrival.form, end - first, is_far=is_far
             )
         self._driver.tell(
-            ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first, arrival.header.role)
+            ChunkStored(
+                arrival.peer, arrival.swarm, first, saved_bytes, end - first, arrival.header.role
+            )
         )
         self._on_stored(arrival.artifact)
 
-    def _refused(self, peer: PeerId, arrival: Arrival, error: BaseException) -> None:
+    def _refused(self, arrival: Arrival, error: BaseException) -> None:
         """Handle the error with which the store has refused the chunk `arrival.index`."""
         if isinstance(error, UnfitRecordError) and self._unpacking.refuse(
             arrival.swarm, arrival.index, error
         ):
-            _log.debug("record refused", peer=peer, index=arrival.index, reason=str(error))
-            self._aborted(peer, arrival)
+            _log.debug("record refused", peer=arrival.peer, index=arrival.index, reason=str(error))
+            self._aborted(arrival)
         elif isinstance(error, IntegrityError):
             self._metrics.chunk_refused()
             self._sampler.bad_chunk(arrival.artifact)
-            _log.warning("chunk refused", peer=peer, index=arrival.index, reason=str(error))
-            self._aborted(peer, arrival, but=arrival.index)
-            self._driver.tell(ChunkCorrupt(peer, arrival.swarm, arrival.index))
+            _log.warning("chunk refused", peer=arrival.peer, index=arrival.index, reason=str(error))
+            self._aborted(arrival, but=arrival.index)
+            self._driver.tell(ChunkCorrupt(arrival.peer, arrival.swarm, arrival.index))
         else:
-            self._aborted(peer, arrival)
+            self._aborted(arrival)
             if isinstance(error, DiskError):
                 self._on_disk_error(arrival.artifact, error)
             elif isinstance(error, UnknownReaderError):
@@ -507,16 +521,16 @@ class Arrivals:
                 _log.error("chunk not stored", artifact=arrival.artifact, reason=str(error))
         self._release(arrival)
 
-    def _aborted(self, peer: PeerId, arrival: Arrival, but: int | None = None) -> None:
+    def _aborted(self, arrival: Arrival, but: int | None = None) -> None:
         if not arrival.is_unwanted:
             for index in arrival.untold:
                 if index != but:
-                    self._driver.tell(ChunkAborted(peer, arrival.swarm, index))
+                    self._driver.tell(ChunkAborted(arrival.peer, arrival.swarm, index))
 
-    def _count(self, arrival: Arrival, indexes: range, peer: PeerId, saved_bytes: int) -> None:
+    def _count(self, arrival: Arrival, indexes: range, saved_bytes: int) -> None:
         """Count stored chunks by their source; the sampler leaves duplicates out."""
         part = self._driver.participation(arrival.swarm)
-        neighbour = part.swarm.find(peer) if part is not None else None
+        neighbour = part.swarm.find(arrival.peer) if part is not None else None
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR

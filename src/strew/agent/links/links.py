@@ -33,6 +33,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.links.pacing import Pacer
 from strew.net.links.peer import PeerLink
+from strew.net.payload.lane import Lane
 from strew.net.payload.payload_loops import Threads
 from strew.net.payload.receiving import SliceBuffer
 from strew.net.ports.port import Identity, Port
@@ -61,7 +62,7 @@ from strew.protocol.messages import (
     SendChunk,
     Wire,
 )
-from strew.protocol.pacing import PACING_MESSAGES, Priority, SubflowOffer
+from strew.protocol.pacing import PACING_MESSAGES, Priority
 from strew.protocol.packing import Form, Unpacks
 from strew.protocol.paths import Attached, Stretched
 from strew.protocol.resting import LinkRests
@@ -334,7 +335,7 @@ class Links:
         self._packs.link_lost(link)
         self._sending.link_lost(link)
         self.sampler.entered.update()
-        if self._arrivals.give_up(link):
+        if self._arrivals.give_up(link.lanes.all):
             self.sampler.events.note(f"{link.host} lost in the middle of a chunk: {reason}")
         self._driver.tell(LinkLost(link.peer, reason, fault))
 
@@ -355,14 +356,12 @@ class Links:
             self._zone_check.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
-        elif type(message) is SubflowOffer:
-            self.port.subflow_policy.on_offer(link)
         elif type(message) is Priority and message.swarm:
             self.priorities.on_message(link, message)
         else:
             self._pacer.on_message(link, message)
 
-    def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
+    def chunk_begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool:
         manifest = self._swarms.manifests.get(header.swarm)
         transfer = self._transfers.get(manifest.id) if manifest is not None else None
         part = self._driver.participation(header.swarm)
@@ -372,20 +371,22 @@ class Links:
             # an upload builds no queue at the origin, and a wider window would build one here
             is_filled &= manifest.is_provisional or not sender.publishes
         link.is_filling = is_filled or (transfer is not None and transfer.is_upload)
-        self._tell_pacer(link, header)
-        return self._arrivals.begins(link, header)
+        self._tell_pacer(link, lane, header)
+        return self._arrivals.begins(link, lane, header)
 
-    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
+    def on_slice(
+        self, link: PeerLink, lane: Lane, header: ChunkHeader, buffer: SliceBuffer
+    ) -> None:
         if header.slice_bytes < header.total:  # the chunks of other swarms may come between
-            self._tell_pacer(link, header)
-        self._arrivals.on_slice(link, header, buffer)
+            self._tell_pacer(link, lane, header)
+        self._arrivals.on_slice(lane, header, buffer)
 
-    def _tell_pacer(self, link: PeerLink, header: ChunkHeader) -> None:
+    def _tell_pacer(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> None:
         if link.is_far or link.rtt_s > NEAR_S:
-            link.data_loop.run_on_main(self._pacer.slice_arrives, link, header.swarm)
+            lane.data_loop.run_on_main(self._pacer.slice_arrives, link, header.swarm)
 
-    def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None:
-        self._arrivals.broken(link, header)
+    def chunk_broken(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> None:
+        self._arrivals.broken(lane, header)
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
         self._sending.on_sent(link, header, is_done=done)
@@ -406,9 +407,8 @@ class Links:
             self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
             if link.is_far or link.is_stretched:
                 self.sampler.stats_of(manifest.id, fetches=False).exited_bytes += header.total
-        self._driver.tell(
-            ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, count, header.role)
-        )
+        sent = (link.peer, header.swarm, header.chunk, saved_bytes, count, header.role)
+        self._driver.tell(ChunkSent(*sent, len(link.lanes.in_use), link.sends_long))
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
         """Check whether the store has lost a chunk of an unfinished send, or cannot read it.

@@ -12,12 +12,14 @@ from strew.store.chunks.reader import FileReader
 from strew.store.disk import DiskStore
 
 
-def pieces_of(store: DiskStore, manifest: Manifest, run: range) -> list[Piece]:
+def pieces_of(
+    store: DiskStore, manifest: Manifest, run: range, slice_bytes_max: int = SLICE_BYTES_MAX
+) -> list[Piece]:
     """Divide a run into pieces of whole chunks. A piece of several chunks fits into one slice, and
     keeps few files open."""
     offset_bytes = manifest.offset(run.start)
     spans = manifest.spans_of(offset_bytes, manifest.offset(run.stop) - offset_bytes)
-    joined_bytes_max = SLICE_BYTES_MAX if len(spans) <= SPANS_MAX else 0
+    joined_bytes_max = slice_bytes_max if len(spans) <= SPANS_MAX else 0
     total_bytes = manifest.wire_bytes(run)
     if total_bytes <= joined_bytes_max:
         return [Piece(total_bytes, partial(_open, store, manifest, run))]

@@ -24,9 +24,10 @@ from strew.agent.packs.speed import LinkSpeeds
 from strew.content.manifest import Manifest
 from strew.net.links.peer import PeerLink
 from strew.net.payload.passing import PassingChunk
+from strew.net.payload.payload_loops import Lent
 from strew.net.sockets.limits import ByteRate
 from strew.packing.packer import QUICK
-from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
+from strew.protocol.codec import CHUNK_BYTES_MAX, SLICE_BYTES_MAX, TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import SendChunk
 from strew.protocol.packing import (
     GUESSED_BYTES_MAX,
@@ -100,9 +101,7 @@ class PackedSending:
             link.send_passing(header, chunk, action.slices)
         return header is not None
 
-    def send_fresh(
-        self, link: PeerLink, action: SendChunk, came: ChunkHeader, data: memoryview
-    ) -> bool:
+    def send_fresh(self, link: PeerLink, action: SendChunk, came: ChunkHeader, data: Lent) -> bool:
         """Send what has just come straight from memory, if that is what a stream needs. Returns
         whether it was sent."""
         same = (came.swarm, came.chunk, came.further + 1, came.role, 1)
@@ -110,7 +109,7 @@ class PackedSending:
             return False
         is_plain = not came.form and self._gains_little(link, came.swarm)
         header = came if is_plain else self._header_for(link, came)
-        return header is not None and link.data.send_at_once(header, data)
+        return header is not None and link.send_at_once(header, data)
 
     def _gains_little(self, link: PeerLink, swarm: int) -> bool:
         """Whether compression pays on a link only while chunks wait for it. A stream has half of a
@@ -328,4 +327,5 @@ class PackedSending:
                 header, partial(self._store.reader, manifest.id, run.start), action.slices
             )
         else:
-            link.send_pieces(header, pieces_of(self._store, manifest, run))
+            slice_bytes_max = CHUNK_BYTES_MAX if link.sends_long else SLICE_BYTES_MAX
+            link.send_pieces(header, pieces_of(self._store, manifest, run, slice_bytes_max))

@@ -18,25 +18,30 @@ class _Scratch(threading.local):
     another connection."""
 
     def __init__(self) -> None:
+        self.renew(SLICE_BYTES_MAX)
+
+    def renew(self, slice_bytes_max: int) -> None:
+        """Give all memory back, and take buffers for slices of this length."""
+        self._slice_bytes_max = slice_bytes_max
         self.received = _memory(PIECE_BYTES)
-        self.plain = slice_memory()
-        self.encrypted = slice_memory()
+        self.plain = slice_memory(slice_bytes_max)
+        self.encrypted = slice_memory(slice_bytes_max)
         self._spare: list[memoryview] = []
 
     def take_encrypted(self) -> memoryview:
         """Keep `encrypted` until `give_back`. A copy of a long frame would need new pages."""
         taken = self.encrypted
-        self.encrypted = self._spare.pop() if self._spare else slice_memory()
+        self.encrypted = self._spare.pop() if self._spare else slice_memory(self._slice_bytes_max)
         return taken
 
     def give_back(self, buffer: memoryview) -> None:
         self._spare = [*self._spare[-1:], buffer]
 
 
-def slice_memory() -> memoryview:
+def slice_memory(slice_bytes_max: int) -> memoryview:
     """Room for a slice and the next header with their tags. Its pages are allocated when they are
     written. A bytearray would be zeroed first, which takes 0.3 to 0.5 ms."""
-    return _memory(SLICE_BYTES_MAX + mmap.PAGESIZE)
+    return _memory(slice_bytes_max + mmap.PAGESIZE)
 
 
 def _memory(size_bytes: int) -> memoryview:

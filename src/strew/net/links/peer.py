@@ -1,4 +1,4 @@
-"""A link to a peer: a control connection for messages and a data connection for chunks.
+"""A link to a peer: a control connection for messages, and one or more lanes for chunks.
 
 With one connection for both, requests would wait behind payload in this node's own send queue. Two
 connections were 4 % faster (1.24 instead of 1.29 times the theoretical minimum).
@@ -18,9 +18,10 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.errors import ProtocolError
-from strew.net.payload.data import DataConnection
+from strew.net.links.lanes import Lanes
+from strew.net.payload.lane import Lane
 from strew.net.payload.passing import PassingChunk
-from strew.net.payload.payload_loops import DataLoop, PayloadLoops
+from strew.net.payload.payload_loops import Lent, PayloadLoops
 from strew.net.payload.receiving import SliceBuffer
 from strew.net.payload.send_queue import Outgoing, Piece, ReadableChunk
 from strew.net.payload.sending import ConnectionRates
@@ -29,7 +30,6 @@ from strew.net.sockets.limits import (
     LOST_AFTER_S,
     PROBE_AFTER_S,
     RESTING_PROBE_AFTER_S,
-    CongestionControl,
     RateBuckets,
     keep_alive,
 )
@@ -49,6 +49,7 @@ from strew.protocol.codec import (
     encode,
 )
 from strew.protocol.hidden import NarrowPath
+from strew.protocol.lanes import LanesGranted, LanesWanted
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.protocol.paths import Filler
 from strew.protocol.sites import EVEN_MAX_S, NEAR_S
@@ -74,7 +75,7 @@ fetches through it for its whole site."""
 
 class LinkOwner(Protocol):
     """Gets the events of links. `chunk_begins`, `on_slice` and `chunk_broken` are called on the
-    event loop of the data connection (`PeerLink.data_loop`), the others on the main loop."""
+    event loop of their lane, the others on the main loop."""
 
     def link_up(self, link: PeerLink) -> None: ...
 
@@ -84,13 +85,23 @@ class LinkOwner(Protocol):
 
     def on_message(self, link: PeerLink, message: Wire) -> None: ...
 
-    def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool: ...
+    def chunk_begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool: ...
 
-    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None: ...
+    def on_slice(
+        self, link: PeerLink, lane: Lane, header: ChunkHeader, buffer: SliceBuffer
+    ) -> None: ...
 
-    def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None: ...
+    def chunk_broken(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> None: ...
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None: ...
+
+
+class LaneWatch(Protocol):
+    """See strew.net.links.lane_policy.LanePolicy."""
+
+    def on_sent(self, link: PeerLink) -> None: ...
+
+    def on_message(self, link: PeerLink, message: LanesWanted | LanesGranted) -> None: ...
 
 
 class ControlEncoder:
@@ -139,7 +150,10 @@ class ControlConnection(asyncio.Protocol):
                 elif type(message) is Filler:
                     pass
                 elif type(message) is Backlog:
-                    self._link.data.allow_trial()
+                    self._link.lanes.first.window.stream.has_backlog = True
+                elif type(message) is LanesWanted or type(message) is LanesGranted:
+                    if not self._link.closed:
+                        self._link.lane_watch.on_message(self._link, message)
                 elif on_link(message, is_machine=self._is_machine) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:
@@ -165,7 +179,7 @@ class ControlConnection(asyncio.Protocol):
 
 
 class PeerLink:
-    """Both connections to a peer. `close` and `lose` end both."""
+    """The connections to a peer. `close` and `lose` end all."""
 
     def __init__(
         self,
@@ -174,6 +188,7 @@ class PeerLink:
         host: str,
         dialled: bool,
         owner: LinkOwner,
+        lane_watch: LaneWatch,
         encoder: ControlEncoder,
         on_close: Callable[[PeerLink], None],
     ) -> None:
@@ -186,6 +201,7 @@ class PeerLink:
         self.dialled = dialled
         self.since_s = asyncio.get_running_loop().time()
         self.owner = owner
+        self.lane_watch = lane_watch
         self.certified = certified
         """The identity in the peer's certificate."""
         self._is_machine = certified.is_node
@@ -205,16 +221,17 @@ class PeerLink:
         self.is_stretched = False
         """Whether the link leaves the site although the peer has the same zone; set by the
         owner."""
-        self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
         self._on_close = on_close
         self._control: ControlConnection | None = None
-        self._data: DataConnection | None = None
+        self._lanes: Lanes | None = None
         self.sockets: tuple[socket.socket, socket.socket] | None = None
-        """Sockets of the control and the data connection."""
+        """Sockets of the control connection and the first lane."""
         self.is_narrow = False
         """Whether the peer has said that its large packets are lost."""
         self._stall: Stall | None = None
+        self._stalled: socket.socket | None = None
+        """The socket of the lane that `_stall` is about."""
         self._probe_after_s = PROBE_AFTER_S
 
     def attach(
@@ -227,16 +244,14 @@ class PeerLink:
         """Take over both transports, each with data that was received with its handshake.
         Raises OSError."""
         transport, rest = control
-        # The control connection is always read, so its keep-alive detects a lost machine for both.
+        # The control connection is always read, so its keep-alive detects a lost machine for all.
         keep_alive(transport.get_extra_info("socket"), LOST_AFTER_S)
-        keep_alive(data[0].get_extra_info("socket"))
         self._control = ControlConnection(self, loops)
-        self._data = DataConnection(self, loops, buckets)
         self.rtt_s = min(min_rtt_s(end.get_extra_info("socket")) for end, _ in (control, data))
         if self.tunnel_rtt_s is not None:
             self.rtt_s = max(self.tunnel_rtt_s, TUNNEL_RTT_MIN_S)
-        self.sockets = (transport.get_extra_info("socket"), self._data.open(data[0], self.rtt_s))
-        self._congestion_control = CongestionControl(self.sockets[1])
+        self._lanes = Lanes(self, data[0], loops, buckets, self.rtt_s, self._not_sent)
+        self.sockets = (transport.get_extra_info("socket"), self._lanes.first.socket)
         transport.set_protocol(self._control)
         self._control.connection_made(transport)
         transport.resume_reading()
@@ -244,7 +259,7 @@ class PeerLink:
         if rest:
             self._control.data_received(rest)
         if not self.closed:
-            self._data.start(data[1])
+            self._lanes.first.start(data[1])
 
     @property
     def is_far(self) -> bool:
@@ -254,41 +269,47 @@ class PeerLink:
     @is_far.setter
     def is_far(self, is_far: bool) -> None:
         self._is_far = is_far
-        if self._data is not None and self._congestion_control is not None and not self.closed:
-            self._data.set_far(is_far)
-            self._congestion_control.choose(is_far=is_far)
+        if self._is_open:
+            self.lanes.set_far(is_far)
+
+    @property
+    def _is_open(self) -> bool:
+        return self._lanes is not None and not self.closed
+
+    @property
+    def lanes(self) -> Lanes:
+        """The data connections, after `attach`."""
+        assert self._lanes is not None
+        return self._lanes
 
     @property
     def lacks_bbr(self) -> bool:
         """Whether the link is far, and the kernel has refused BBR for it."""
-        return self._congestion_control is not None and self._congestion_control.is_refused
-
-    @property
-    def data(self) -> DataConnection:
-        """The data connection, after `attach`."""
-        assert self._data is not None
-        return self._data
-
-    @property
-    def data_loop(self) -> DataLoop:
-        """Event loop of the data connection, after `attach`. It changes between chunks only."""
-        assert self._data is not None
-        return self._data.data_loop
+        return self._lanes is not None and self._lanes.first.congestion_control.is_refused
 
     @property
     def received_bytes(self) -> int:
-        """Bytes received on the data connection."""
-        return self._data.received_bytes if self._data is not None else 0
+        """Bytes received on the lanes. Any thread may ask."""
+        return self._lanes.received_bytes if self._lanes is not None else 0
 
     @property
     def sent_bytes(self) -> int:
         """Payload bytes that were handed to the kernel."""
-        return self._data.sent_bytes if self._data is not None else 0
+        return self._lanes.sent_bytes if self._lanes is not None else 0
+
+    @property
+    def _sending(self) -> tuple[Lane, ...]:
+        return self.lanes.in_use if self._is_open else ()
+
+    @property
+    def sends_long(self) -> bool:
+        """Whether a whole run of any length leaves in one slice."""
+        return self._is_open and all(lane.sends_long for lane in self._sending)
 
     @property
     def delivery_rate(self) -> int:
-        """The kernel's last measure of the data connection's rate in bytes/s, or 0."""
-        return delivery_rate(self.sockets[1]) if self.sockets and not self.closed else 0
+        """The kernel's last measure of the rate of the lanes in bytes/s, or 0."""
+        return sum(delivery_rate(lane.socket) for lane in self._sending)
 
     def measure_round_trip(self, now: float) -> None:
         """Tell the owner if the link's round trip has fallen. To be called repeatedly: the first
@@ -324,7 +345,12 @@ class PeerLink:
         repeatedly."""
         if self.sockets is None or self.closed or not self.sent_bytes:
             return False
-        control, data = self.sockets
+        control, used = self.sockets[0], [lane.socket for lane in self.lanes.in_use]
+        if self._stalled not in used or self._stall is None:
+            self._stall = None
+            self._stalled = max(used, key=lambda sock: getattr(sent_on(sock), "retries", 0))
+        data = self._stalled
+        assert data is not None
         sent = sent_on(data)
         if sent is None or not (sent.retries or self._stall):
             return False
@@ -355,97 +381,116 @@ class PeerLink:
         self.send_pieces(header, [Piece(header.total, opener)], slices)
 
     def send_pieces(self, header: ChunkHeader, pieces: list[Piece], slices: int = 1) -> None:
-        if self._data is not None and not self.closed:
-            self._data.send(Outgoing(header, pieces, slices))
+        if self._is_open:
+            self.lanes.send(Outgoing(header, pieces, slices))
 
     def send_passing(self, header: ChunkHeader, chunk: PassingChunk, slices: int) -> None:
-        if self._data is not None and not self.closed:
-            chunk.waiters.append(self._data.wake)
-            self._data.send(Outgoing(header, [Piece(header.total, lambda: chunk)], slices, chunk))
+        if self._is_open:
+            chunk.waiters.append(self.lanes.wake)
+            self.lanes.send(Outgoing(header, [Piece(header.total, lambda: chunk)], slices, chunk))
+
+    def send_at_once(self, header: ChunkHeader, data: Lent) -> bool:
+        """See `Lane.send_at_once`."""
+        return self._is_open and self.lanes.send_at_once(header, data)
 
     def cancel_chunk(self, swarm: int, index: int) -> None:
-        if self._data is not None and not self.closed:
-            self._data.cancel(swarm, index)
+        if self._is_open:
+            self.lanes.cancel(swarm, index)
 
     # --- pacing (strew.net.links.pacing) ----------------------------------------------------------
 
     @property
     def is_sending(self) -> bool:
         """Whether a chunk is being sent."""
-        return self._data is not None and self._data.is_sending
+        return self._is_open and any(lane.sender.is_sending for lane in self.lanes.all)
 
     @property
     def sending_rate(self) -> float:
         """See `ChunkSender.sending_rate`."""
-        return self._data.sending_rate if self._data is not None else math.inf
+        return (
+            sum(lane.sender.sending_rate for lane in self._sending) if self._is_open else math.inf
+        )
 
     @property
     def is_receiving(self) -> bool:
         """Whether a chunk is being received."""
-        return self._data is not None and self._data.is_receiving
+        return self._is_open and not all(x.receiver.is_between_chunks for x in self.lanes.all)
 
     @property
     def arrived_bytes(self) -> int:
-        """Bytes that have reached this machine on the data connection, read or not. They are not
-        taken from TCP_INFO, where gVisor leaves the count at 0."""
-        return self._data.arrived_bytes if self._data is not None and not self.closed else 0
+        """Bytes that have reached this machine on the lanes, read or not. They are not taken from
+        TCP_INFO, where gVisor leaves the count at 0."""
+        return self.lanes.arrived_bytes if self._is_open else 0
 
     @property
     def packets_rtt_s(self) -> float:
         """See strew.net.sockets.congestion.packets_rtt_s."""
-        return packets_rtt_s(self.sockets[1]) if self.sockets and not self.closed else 0.0
+        return max((packets_rtt_s(lane.socket) for lane in self._sending), default=0.0)
 
     def set_background(self, swarms: Container[int]) -> None:
         """Set the keys of background swarms, as a live view."""
-        if self._data is not None and not self.closed:
-            self._data.set_background(swarms)
+        if self._is_open:
+            self.lanes.set_background(swarms)
 
     def set_distant(self) -> None:
         """Take the link for slow until its rate is measured."""
-        if self._data is not None and not self.closed:
-            self._data.set_distant()
+        if self._is_open:
+            self.lanes.set_distant()
 
     def set_rates(self, rates: ConnectionRates) -> None:
         """Limit the rate at which chunks are sent."""
         self.rate_limit = rates.any_chunk
-        if self._data is not None and not self.closed:
-            self._data.set_rates(rates)
+        if self._is_open:
+            self.lanes.set_rates(rates)
 
     def hold_back(self, until_s: float) -> None:
         """Keep the peer from being closed as too slow until this time: it is slow on purpose."""
-        if self._data is not None:
-            self._data.hold_back(until_s)
+        if self._is_open:
+            self.lanes.hold_back(until_s)
 
-    # --- events of the data connection (DataOwner) -----------------------------------------------
+    # --- events of the lanes (LaneOwner) ---------------------------------------------------------
 
-    def chunk_begins(self, header: ChunkHeader) -> bool:
-        return self.owner.chunk_begins(self, header)
+    def chunk_begins(self, lane: Lane, header: ChunkHeader) -> bool:
+        return self.owner.chunk_begins(self, lane, header)
 
-    def on_slice(self, header: ChunkHeader, buffer: SliceBuffer) -> None:
-        self.owner.on_slice(self, header, buffer)
+    def on_slice(self, lane: Lane, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        self.owner.on_slice(self, lane, header, buffer)
 
-    def chunk_broken(self, header: ChunkHeader) -> None:
-        self.owner.chunk_broken(self, header)
+    def chunk_broken(self, lane: Lane, header: ChunkHeader) -> None:
+        self.owner.chunk_broken(self, lane, header)
 
-    def chunk_sent(self, header: ChunkHeader, done: bool) -> None:
+    def chunk_sent(self, lane: Lane, header: ChunkHeader, done: bool) -> None:
+        if not self.closed:
+            self.lane_watch.on_sent(self)
+            self.lanes.on_sent(header.swarm)
         if not self.closed:
             self.owner.chunk_sent(self, header, done)
+
+    def _not_sent(self, header: ChunkHeader) -> None:
+        if not self.closed:
+            self.owner.chunk_sent(self, header, False)
+
+    def lane_ended(self, lane: Lane, reason: str) -> None:
+        if lane in self.lanes.receiving:
+            self.lanes.remove(lane)
+        elif lane in self.lanes.all:
+            self.lose(reason)
 
     # --- closing ---------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Close both connections without telling the owner."""
+        """Close all connections without telling the owner."""
         if self.closed:
             return
         self.closed = True
         self._on_close(self)
-        if self._data is not None:
-            self._data.close()
+        if self._lanes is not None:
+            self._lanes.close()
         if self._control is not None:
             self._control.close()
 
     def lose(self, reason: str, fault: PeerFault = PeerFault.NONE) -> None:
-        """Close both connections and tell the owner why."""
+        """Close all connections and tell the owner why."""
         if self.closed:
             return
         self.close()

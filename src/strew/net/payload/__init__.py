@@ -1,9 +1,8 @@
-"""The data connection of a link, which carries the chunks.
+"""The data connections of a link, which carry the chunks.
 
-`data` is that connection, and runs on an event loop from `payload_loops`. `sending` and
+`lane` is such a connection, and runs on an event loop from `payload_loops`. `sending` and
 `secured_sending` send chunks in the order of `send_queue`. `receiving` receives them, while
-`window` limits the data in flight and `progress` finds stalled peers. `subflows` carries the bytes
-over several TCP connections.
+`window` limits the data in flight and `progress` finds stalled peers.
 
 All of this is plain Python. The work for a chunk is spread over hundreds of small calls, so no
 single part is worth rewriting in another language, and a faster event loop saves little. Compiling

@@ -1,19 +1,19 @@
-"""Event loops for data connections: the main loop, or one per thread.
+"""Event loops for lanes: the main loop, or one per thread.
 
 Receiving, hashing, writing, encrypting and sending release the GIL. With threads, payload is
 handled on several cores, while all decisions stay on the main loop. Each loop has its share of the
 receive buffers. Calls from one loop to another are queued, with one wake-up for all calls of an
 iteration.
 
-Threads cost processor time, so by default they start only when the main loop is the limit (`Load`).
-Every connection begins on the main loop, moves to a thread when it next has a chunk, and stays.
+Threads cost processor time, so only the further lanes of fast links get them
+(strew.net.links.lane_policy). Such a lane takes a whole run in one slice, because the time under
+the GIL is much the same for each slice, whatever its length.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -21,35 +21,21 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from strew import clocks
-from strew.net.payload.receiving import BUFFERS_MAX, BufferPool
+from strew.net.encryption.scratch import scratch
+from strew.net.payload.receiving import BUFFERS_MAX, BufferPool, SliceBuffer
 from strew.net.sockets.limits import RateBuckets
-from strew.store.system.cores import available_cores, read_ticks
+from strew.protocol.codec import CHUNK_BYTES_MAX
+from strew.protocol.streams import TREES
+from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, in_thread, together
 
 LOOPS_MAX = 8
 """The most payload threads by default. More loops spend their time waiting for the GIL."""
 
 BUFFERS_EACH = 2
-"""Buffers for each connection on a thread: one is filled while the other is written. Lower: the
-connection waits for the disk; higher: a node with 8 neighbours needs more than 80 MiB."""
+"""Buffers for each lane that receives on a thread: one is filled while the other is sent on."""
 
 STOP_WITHIN_S = 10.0
-
-LOAD_OVER_S = 0.1
-"""Interval over which the load is measured. Lower: a node on a crowded machine has a core to itself
-for that long by chance; higher: more of a download passes on one core."""
-
-BUSY_RATIO = 0.75
-"""Share of a core from which the main loop is the limit. Where many processes share few cores, none
-gets as much, and threads would only add to the load."""
-
-IDLE_CORES = 0.35
-"""The cores that must be idle meanwhile. Otherwise the threads would find none."""
-
-BUSY_BYTES_PER_S = 128 << 20
-"""The least rate of payload, received and sent, at which threads start. A main loop that is busy
-below this rate is busy with other things."""
 
 
 class Threads(Struct, frozen=True):
@@ -57,7 +43,7 @@ class Threads(Struct, frozen=True):
 
     count: int = 0
     on_demand: bool = False
-    """Whether they start only when the main loop is the limit."""
+    """Whether only fast links use them."""
 
 
 def threads_for(wanted: int | None) -> Threads:
@@ -67,49 +53,6 @@ def threads_for(wanted: int | None) -> Threads:
         return Threads(wanted)
     cores = available_cores()
     return Threads(min(cores, LOOPS_MAX), on_demand=True) if cores > 1 else Threads()
-
-
-def _idle_s() -> float:
-    """The idle time of all cores of this process. Where that is unknown, one counts as idle."""
-    with contextlib.suppress(OSError, ValueError):
-        if (ticks := read_ticks()).total:
-            return (ticks.total - ticks.busy) / os.sysconf("SC_CLK_TCK")
-    return clocks.monotonic_s()
-
-
-class Load:
-    """Measures whether payload keeps the thread that calls it busy."""
-
-    def __init__(
-        self,
-        clock: Callable[[], float] = clocks.monotonic_s,
-        cpu_clock: Callable[[], float] = clocks.thread_s,
-        idle_clock: Callable[[], float] = _idle_s,
-    ) -> None:
-        self._idle_clock = idle_clock
-        self._idle_s: float | None = None
-        """The idle clock at the end of the last interval, if that one was busy."""
-        self._clock = clock
-        self._cpu_clock = cpu_clock
-        self._since_s = clock()
-        self._cpu_s = cpu_clock()
-        self._bytes = 0
-
-    def is_high(self, chunk_bytes: int) -> bool:
-        """Count a chunk. True if it ends a second busy interval, in which a core had time."""
-        self._bytes += chunk_bytes
-        now = self._clock()
-        seconds = now - self._since_s
-        if seconds < LOAD_OVER_S:
-            return False
-        cpu_s = self._cpu_clock()
-        is_busy = cpu_s - self._cpu_s >= BUSY_RATIO * seconds
-        is_fast = self._bytes >= BUSY_BYTES_PER_S * seconds
-        self._since_s, self._cpu_s, self._bytes = now, cpu_s, 0
-        before_s, self._idle_s = self._idle_s, self._idle_clock() if is_busy and is_fast else None
-        if before_s is None or self._idle_s is None:
-            return False
-        return self._idle_s - before_s >= IDLE_CORES * seconds
 
 
 class Calls:
@@ -132,6 +75,10 @@ class Calls:
         if caller not in self._callers:
             self._callers.add(caller)
             caller.call_soon(self._wake, caller)
+
+    def put_quietly(self, call: Callable[..., object], *args: Any) -> None:
+        """Queue a call that is made together with the next one that wakes the loop."""
+        self._waiting.append((call, args))
 
     def _wake(self, caller: asyncio.AbstractEventLoop) -> None:
         self._callers.discard(caller)
@@ -159,39 +106,74 @@ class Calls:
 
 
 class DataLoop(Protocol):
-    """The event loop of a data connection."""
+    """The event loop of a lane."""
 
+    loop: asyncio.AbstractEventLoop
     pool: BufferPool
 
     @property
     def is_main(self) -> bool: ...
 
-    @property
-    def has_spare_core(self) -> bool:
-        """Whether each data connection can have two cores, and one is left for the main loop and
-        the kernel. With fewer, a second thread for a connection only costs processor time."""
+    def count(self, change: int, *, receives: bool) -> None:
+        """Add `change` to the number of its further lanes. Called on the main loop."""
 
     def run(self, call: Callable[..., object], *args: Any) -> None:
-        """Call a function on this loop. Called on the main loop."""
+        """Call a function on this loop, from any loop."""
 
     def run_on_main(self, call: Callable[..., object], *args: Any) -> None:
         """Call a function on the main loop. Called on this loop."""
 
+    def run_on_main_later(self, call: Callable[..., object], *args: Any) -> None:
+        """Like `run_on_main`, for a call that may wait for the next one."""
+
+
+class Lent:
+    """The verified bytes of a run, in a receive buffer of a loop. The buffer goes back when its
+    last holder has released it, from whichever loop."""
+
+    __slots__ = ("_buffer", "_holders", "_lock", "_loop", "view")
+
+    def __init__(self, buffer: SliceBuffer, length_bytes: int, loop: DataLoop) -> None:
+        self.view = buffer.view[:length_bytes]
+        self._buffer, self._loop = buffer, loop
+        self._holders, self._lock = 1, threading.Lock()
+
+    def hold(self) -> None:
+        with self._lock:
+            self._holders += 1
+
+    def release(self) -> None:
+        with self._lock:
+            self._holders -= 1
+            if self._holders:
+                return
+        self._loop.run(self._buffer.release)
+
 
 class MainLoop:
-    """The main loop. Calls are made directly."""
+    """The main loop. Its calls are made directly, and those of threads are queued."""
 
     is_main = True
-    has_spare_core = False
 
     def __init__(self, pool: BufferPool) -> None:
+        self.loop = asyncio.get_running_loop()
         self.pool = pool
+        self.calls = Calls(self.loop)
+        self._thread = threading.get_ident()
+
+    def count(self, change: int, *, receives: bool) -> None:
+        pass
 
     def run(self, call: Callable[..., object], *args: Any) -> None:
-        call(*args)
+        if threading.get_ident() == self._thread:
+            call(*args)
+        else:
+            self.calls.put(call, *args)
 
     def run_on_main(self, call: Callable[..., object], *args: Any) -> None:
         call(*args)
+
+    run_on_main_later = run_on_main
 
 
 class ThreadLoop:
@@ -199,46 +181,44 @@ class ThreadLoop:
 
     is_main = False
 
-    def __init__(self, buffers_max: int, main: Calls, loops: PayloadLoops) -> None:
-        self.pool = BufferPool(buffers_max)
-        self._buffers_max = buffers_max
+    def __init__(self, main: Calls) -> None:
+        self.pool = BufferPool(slice_bytes_max=CHUNK_BYTES_MAX)
         self.connections = 0
         self.receiving = 0
-        """The number of its connections that came to receive a chunk."""
+        """The number of its lanes that receive."""
         self.tasks = Tasks()
         """The tasks on this loop. Only its own thread may start one."""
-        self._loops = loops
-        self.run_on_main = main.put
-        self._loop = asyncio.new_event_loop()
-        self.run = Calls(self._loop).put
+        self.run_on_main, self.run_on_main_later = main.put, main.put_quietly
+        self.loop = asyncio.new_event_loop()
+        self.run = Calls(self.loop).put
         self._worker = threading.Thread(target=self._serve, name="strew-payload", daemon=True)
         try:
             self._worker.start()
         except RuntimeError:
-            self._loop.close()
+            self.loop.close()
             raise
 
-    @property
-    def has_spare_core(self) -> bool:
-        return self._loops.has_spare_core
-
     def count(self, change: int, *, receives: bool) -> None:
-        """Add `change` to the number of connections. Called on the main loop."""
         self.connections += change
         self.receiving += change * receives
-        self.pool.limit = min(BUFFERS_EACH * max(1, self.connections), self._buffers_max)
+        self.pool.limit = BUFFERS_EACH * max(1, self.receiving)
+        if change < 0:
+            self.run(self.pool.free_unused)
+        if not self.connections:
+            self.run(lambda: scratch.renew(CHUNK_BYTES_MAX))
 
     def _serve(self) -> None:
-        asyncio.set_event_loop(self._loop)
+        asyncio.set_event_loop(self.loop)
+        scratch.renew(CHUNK_BYTES_MAX)
         try:
-            self._loop.run_forever()
-            self._loop.run_until_complete(self._finish())
+            self.loop.run_forever()
+            self.loop.run_until_complete(self._finish())
         finally:
-            self._loop.close()
+            self.loop.close()
 
     async def stop(self) -> None:
         """Stop the loop after all calls made before, and wait for its thread."""
-        self.run(self._loop.stop)
+        self.run(self.loop.stop)
         await in_thread(self._worker.join, STOP_WITHIN_S)
 
     async def _finish(self) -> None:
@@ -248,15 +228,14 @@ class ThreadLoop:
 
 
 class PayloadLoops:
-    """Assigns data connections to event loops. Threads start when they are needed, but not while
+    """Assigns lanes to event loops. Threads start when they are needed, but not while
     `buckets` have a limit, because one loop keeps it most evenly."""
 
     def __init__(self, threads: Threads, buckets: RateBuckets) -> None:
         self._buckets = buckets
         self._count = threads.count
-        self._load = Load() if threads.on_demand else None
+        self._is_fixed = not threads.on_demand
         self.main = MainLoop(BufferPool(rate_bytes_per_s=buckets.down.rate_bytes_per_s))
-        self._calls = Calls(asyncio.get_running_loop())
         self._threads: list[ThreadLoop] = []
 
     def download_limit_changed(self) -> None:
@@ -271,21 +250,25 @@ class PayloadLoops:
 
     def catch_up(self) -> None:
         """Let the main loop hear now of all that has happened on the threads."""
-        self._calls.run_waiting()
+        self.main.calls.run_waiting()
 
-    def wants_thread(self, chunk_bytes: int) -> bool:
-        """Whether a connection on the main loop is to move, before it receives or sends a chunk.
-        While one is on a thread all others follow, as the threads have all buffers."""
-        if not self._count:
-            return False
-        if any(loop.connections for loop in self._threads):
-            return True
-        if self._buckets.has_limit:
-            return False
-        return self._load is None or self._load.is_high(chunk_bytes)
+    @property
+    def has_threads(self) -> bool:
+        """Whether a new lane may get a thread."""
+        return self._count > 0 and not self._buckets.has_limit
+
+    @property
+    def lanes_on_threads(self) -> int:
+        return sum(loop.connections for loop in self._threads)
+
+    @property
+    def lanes_min(self) -> int:
+        """The lanes that each sending link gets whatever its rate, so that two streams use a fixed
+        number of threads."""
+        return -(-self._count // TREES) if self._is_fixed and self.has_threads else 0
 
     def choose(self, *, receives: bool) -> ThreadLoop:
-        """The thread for a connection, which must be given back with `ThreadLoop.count`. Receiving
+        """The thread for a lane, which must be given back with `ThreadLoop.count`. Receiving
         costs three times as much as sending, so each kind is shared out by itself. OSError or
         RuntimeError if a thread cannot be started."""
 
@@ -295,17 +278,12 @@ class PayloadLoops:
 
         least = min(self._threads, key=load, default=None)
         if least is None or (least.connections and len(self._threads) < self._count):
-            buffers_max = max(BUFFERS_EACH, BUFFERS_MAX // self._count)
-            least = ThreadLoop(buffers_max, self._calls, self)
+            least = ThreadLoop(self.main.calls)
             self._threads.append(least)
             self._set_share(least)
         least.count(1, receives=receives)
         self.main.pool.free_unused()
         return least
-
-    @property
-    def has_spare_core(self) -> bool:
-        return 2 * sum(loop.connections for loop in self._threads) < self._count
 
     @property
     def _pools(self) -> list[BufferPool]:
@@ -322,6 +300,6 @@ class PayloadLoops:
         return any(pool.wanted for pool in self._pools)
 
     async def close(self) -> None:
-        """Stop the threads. Their connections must be closed already."""
+        """Stop the threads. Their lanes must be closed already."""
         threads, self._threads, self._count = self._threads, [], 0
         await together(loop.stop() for loop in threads)

@@ -15,6 +15,7 @@ from strew.net.sockets.limits import ByteRate
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     INTERLEAVED_MAX,
+    SLICE_BYTES_MAX,
     SLOW_RUN_S,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -38,7 +39,7 @@ class SliceBuffer:
     __slots__ = ("_pool", "view")
 
     def __init__(self, pool: BufferPool) -> None:
-        self.view = slice_memory()
+        self.view = slice_memory(pool.slice_bytes_max)
         self._pool = pool
 
     def release(self) -> None:
@@ -57,10 +58,16 @@ class BufferPool:
     Small chunks use little memory, as only the written pages of a buffer exist.
     """
 
-    def __init__(self, limit: int = BUFFERS_MAX, rate_bytes_per_s: float | None = None) -> None:
+    def __init__(
+        self,
+        limit: int = BUFFERS_MAX,
+        rate_bytes_per_s: float | None = None,
+        slice_bytes_max: int = SLICE_BYTES_MAX,
+    ) -> None:
         """`rate_bytes_per_s` is the download limit of the connections that use the pool."""
         self.progress = StallCheck(None if rate_bytes_per_s is None else rate_bytes_per_s / limit)
         self.limit = limit
+        self.slice_bytes_max = slice_bytes_max
         self._kept_max = -(-KEPT_MAX * limit // BUFFERS_MAX)
         self._free: list[SliceBuffer] = []
         self._made = 0
@@ -152,8 +159,6 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Receives the payload of unwanted chunks."""
         self._header: ChunkHeader | None = None
         """The slice being received."""
-        self._postponed: ChunkHeader | None = None
-        """The slice that begins with `resume`."""
         self._unfinished: dict[int, tuple[ChunkHeader, bool]] = {}
         """By swarm: the last slice of a chunk that has more slices, and whether it is wanted."""
         self._wanted = False
@@ -167,11 +172,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self.received_bytes = 0
         self.held_back_until_s = 0.0
         """Until this time the sender is slow on purpose (strew.net.links.pacing)."""
-        self.before_chunk: Callable[[ChunkHeader], None] | None = None
-        """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
-        self.on_ready: Callable[[], None] | None = None
-        """Called when `received_bytes` has grown, and when a pause ends
-        (strew.net.payload.subflows)."""
+        self.is_finished = False
+        """Whether the peer has closed the connection in good order, between two chunks."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -179,20 +181,9 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self._transport = transport
         self._pool.progress.watch(self)
 
-    def leave_loop(self, pool: BufferPool) -> None:
-        """Give up the transport, while paused between chunks. On the loop of `pool`,
-        `connection_made` and `resume` follow."""
-        assert self._paused and self.is_between_chunks
-        self._pool.progress.forget(self)
-        self._pool, self._transport, self.before_chunk = pool, None, None
-
     @property
     def is_between_chunks(self) -> bool:
         return self._header is None and not self._unfinished
-
-    @property
-    def is_reading(self) -> bool:
-        return not (self._paused or self._ended)
 
     @property
     def is_under_way(self) -> bool:
@@ -213,6 +204,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self._end("peer sends chunks too slowly", PeerFault.TOO_SLOW)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.is_finished = exc is None and self.is_between_chunks and not self._filled
         self._end(f"data connection: {exc}" if exc else "peer closed the data connection")
 
     def feed(self, data: bytes) -> None:
@@ -243,8 +235,6 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._filled += nbytes
         self.received_bytes += nbytes
-        if self.on_ready is not None:
-            self.on_ready()
         header = self._header
         if header is None:
             if self._filled == self._head_bytes:
@@ -323,18 +313,14 @@ class ChunkReceiver(asyncio.BufferedProtocol):
 
     def _header_complete(self) -> None:
         try:
-            header, self._postponed = self._postponed or self._read_header(), None
-            if self.before_chunk is not None and not self._unfinished:
-                self.before_chunk(header)
-            if self._paused:
-                self._postponed = header
-                return
+            header = self._read_header()
+            if header.slice_bytes > self._pool.slice_bytes_max:
+                raise ProtocolError(f"slice of {header.slice_bytes} bytes: too large for its lane")
             before, self._wanted = self._unfinished.pop(header.swarm, (None, False))
             has_more = _check_order(before, header)
             if len(self._unfinished) >= INTERLEAVED_MAX:
                 raise ProtocolError(f"more than {INTERLEAVED_MAX} chunks were started at once")
             if header.kind == TYPE_CHUNK and header.offset == 0:
-                self._header = header  # the sink may send, which must not start a move now
                 self._wanted = self._sink.chunk_begins(header)
             if has_more:
                 self._unfinished[header.swarm] = header, self._wanted
@@ -379,11 +365,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
                 return  # still no buffer
             self._paused = False
             self._transport.resume_reading()
-            if self._postponed is not None:
-                self._header_complete()
             self.feed(self._early)
-            if self.on_ready is not None:
-                self.on_ready()
 
     def stop(self) -> None:
         """Close the connection without telling the sink."""

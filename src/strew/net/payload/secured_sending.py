@@ -18,7 +18,7 @@ from strew.net.encryption.scratch import PIECE_BYTES, scratch
 from strew.net.encryption.slice_cipher import SliceEncryptor
 from strew.net.payload.sending import ChunkSender
 from strew.net.sockets.limits import RateBuckets
-from strew.protocol.codec import CHUNK_HEADER_BYTES, ChunkHeader, pack_chunk_header
+from strew.protocol.codec import CHUNK_HEADER_BYTES, SLICE_BYTES_MAX, ChunkHeader, pack_chunk_header
 from strew.protocol.messages import Role
 
 
@@ -41,9 +41,20 @@ class SecuredChunkSender(ChunkSender):
         self._taken: memoryview | None = None
         """The buffer that holds it."""
 
-    def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
-        if self._encrypted or not self._is_free(len(data)):
+    def may_send_at_once(self, header: ChunkHeader, *, on_own_loop: bool) -> bool:
+        """Whether a sender with nothing to do may take a chunk or run in one slice, past the queue
+        and the limits. Any thread may ask."""
+        rate, background = self._rates
+        if rate or (background and header.swarm in self._queue.background):
             return False
+        if header.total > self.slice_bytes_max or (on_own_loop and (self._pumping or self._timer)):
+            return False
+        bucket = self._bucket
+        return not bucket.limited or (header.total <= bucket.quantum_bytes and not bucket.wait_s())
+
+    def send_at_once(self, header: ChunkHeader, data: memoryview) -> None:
+        """Send from memory what `may_send_at_once` has allowed."""
+        self._prepare_for(header)
         self._bucket.take(len(data))
         self.payload_bytes += len(data)
         try:
@@ -57,9 +68,8 @@ class SecuredChunkSender(ChunkSender):
             if not self._encrypted and self._has_left():
                 self._leaving = None
                 self._sent(header, True)
-                return True
+                return
         self._pump()
-        return True
 
     def _want_writable(self, wants: bool) -> None:
         if not (wants or self._closed):
@@ -74,8 +84,8 @@ class SecuredChunkSender(ChunkSender):
         view = scratch.plain
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
-        # streams are few, so each may keep a whole slice while its socket is full
-        is_whole = header.role == Role.STREAMED
+        # streams and fast lanes are few, so each may keep a whole slice while its socket is full
+        is_whole = header.role == Role.STREAMED or self.slice_bytes_max > SLICE_BYTES_MAX
         end = head_bytes + (wanted if is_whole else min(wanted, PIECE_BYTES))
         try:
             count = os.preadv(fd, (view[head_bytes:end],), offset)
@@ -104,8 +114,9 @@ class SecuredChunkSender(ChunkSender):
             self._send_encrypted(self._cipher.encrypt(data, scratch.encrypted))
 
     def _send_encrypted(self, encrypted_bytes: int) -> None:
+        frame = scratch.encrypted[:encrypted_bytes]
         try:
-            sent_bytes = self._put(scratch.encrypted[:encrypted_bytes])
+            sent_bytes = 0 if self._encrypted else self.socket.send(frame)
         except BlockingIOError:
             sent_bytes = 0
         if sent_bytes < encrypted_bytes:
@@ -116,7 +127,7 @@ class SecuredChunkSender(ChunkSender):
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""
         while self._encrypted:
             data = self._encrypted[0]
-            count = self._put(data)
+            count = self.socket.send(data)
             if count == len(data):
                 self._encrypted.popleft()
             else:

@@ -166,7 +166,7 @@ class Slicing:
         return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 
 
-class _Lane:
+class _Line:
     """The queued chunks of one swarm."""
 
     __slots__ = ("by_index", "chunks", "position")
@@ -184,57 +184,57 @@ class SendQueue:
     def __init__(self, background: Container[int] = ()) -> None:
         """`background` is a live view of the keys of background swarms."""
         self.background = background
-        self._lanes: dict[int, _Lane] = {}
+        self._lines: dict[int, _Line] = {}
         self._idle: BoundedMap[int, float] = BoundedMap(IDLE_SWARMS_MAX)
         self._position = 0.0
         """Where the swarms are that have no head start left. It advances at half of a fair share
         at least: so a head start is used up, and new swarms cannot starve old ones."""
 
     def __bool__(self) -> bool:
-        return bool(self._lanes)
+        return bool(self._lines)
 
     @property
     def has_foreground(self) -> bool:
         """Whether a chunk waits that is not of a background swarm."""
-        return any(swarm not in self.background for swarm in self._lanes)
+        return any(swarm not in self.background for swarm in self._lines)
 
     def clear(self) -> None:
-        self._lanes.clear()
+        self._lines.clear()
 
     def put(self, outgoing: Outgoing) -> None:
         header = outgoing.header
-        lane = self._lanes.get(header.swarm)
-        if lane is None:
+        line = self._lines.get(header.swarm)
+        if line is None:
             earliest = self._position - (0 if header.swarm in self.background else HEAD_START_BYTES)
             position = max(earliest, self._idle.pop(header.swarm, earliest))
-            lane = self._lanes[header.swarm] = _Lane(position)
-        lane.chunks[outgoing] = None
-        lane.by_index.setdefault(header.chunk, []).append(outgoing)
+            line = self._lines[header.swarm] = _Line(position)
+        line.chunks[outgoing] = None
+        line.by_index.setdefault(header.chunk, []).append(outgoing)
 
     def first(self, swarms: Iterable[int] | None = None) -> Outgoing | None:
         """The chunk whose turn it is, of these swarms or of all; None if none is ready."""
         found, position = None, math.inf
-        for swarm in self._lanes if swarms is None else swarms:
-            lane = self._lanes[swarm]
-            if lane.position < position and (outgoing := next(iter(lane.chunks))).is_ready:
-                found, position = outgoing, lane.position
+        for swarm in self._lines if swarms is None else swarms:
+            line = self._lines[swarm]
+            if line.position < position and (outgoing := next(iter(line.chunks))).is_ready:
+                found, position = outgoing, line.position
         return found
 
     def charge(self, swarm: int, count_bytes: int) -> None:
         """Count a turn of this many bytes for a swarm that has a queued chunk."""
-        lane = self._lanes[swarm]
-        self._position = max(self._position, lane.position)
-        total_weight = sum(self._weight_of(other) for other in self._lanes)
+        line = self._lines[swarm]
+        self._position = max(self._position, line.position)
+        total_weight = sum(self._weight_of(other) for other in self._lines)
         self._position += count_bytes / total_weight / 2
-        lane.position += count_bytes / self._weight_of(swarm)
+        line.position += count_bytes / self._weight_of(swarm)
 
     def cancel(self, swarm: int, index: int) -> Outgoing | None:
         """Remove a chunk; None if it is not queued, or has begun. One that has begun and is
         still arriving is broken off."""
-        lane = self._lanes.get(swarm)
-        if lane is None or index not in lane.by_index:
+        line = self._lines.get(swarm)
+        if line is None or index not in line.by_index:
             return None
-        for outgoing in lane.by_index[index]:
+        for outgoing in line.by_index[index]:
             if outgoing.passing is not None:
                 outgoing.is_cancelled = outgoing.passing.ready_bytes < outgoing.header.total
         if outgoing.opened_bytes:
@@ -248,11 +248,11 @@ class SendQueue:
     def remove(self, outgoing: Outgoing) -> None:
         """Remove a chunk that is sent, or cannot be."""
         header = outgoing.header
-        lane = self._lanes[header.swarm]
-        del lane.chunks[outgoing]
-        lane.by_index[header.chunk].remove(outgoing)
-        if not lane.by_index[header.chunk]:
-            del lane.by_index[header.chunk]
-        if not lane.chunks:
-            del self._lanes[header.swarm]
-            self._idle[header.swarm] = lane.position
+        line = self._lines[header.swarm]
+        del line.chunks[outgoing]
+        line.by_index[header.chunk].remove(outgoing)
+        if not line.by_index[header.chunk]:
+            del line.by_index[header.chunk]
+        if not line.chunks:
+            del self._lines[header.swarm]
+            self._idle[header.swarm] = line.position

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.payload.send_queue import Outgoing, SendQueue, Slicing
-from strew.net.payload.subflows import Subflows
 from strew.net.sockets.limits import ByteRate, RateBuckets
 from strew.net.sockets.linux import SO_BUF_LOCK, TCP_NOTSENT_LOWAT
 from strew.protocol.codec import (
@@ -64,7 +63,7 @@ _READ_ERRORS = (errno.EIO, errno.ESTALE)
 
 
 class ConnectionRates(NamedTuple):
-    """The limits of one connection in bytes/s, besides that of the node; None is unlimited."""
+    """The limits of one link in bytes/s, besides that of the node; None is unlimited."""
 
     any_chunk: float | None = None
     background: float | None = None
@@ -109,7 +108,11 @@ class ChunkSender:
         self._sent = sent
         self._lost = lost
         self._rates = ConnectionRates()
-        self._pace = ByteRate(None, loop.time, is_paced=True)
+        self.pace = ByteRate(None, loop.time, is_paced=True)
+        """Keeps the limits of the link. Its lanes share one, and each sets the rate of its own
+        chunk before it waits."""
+        self._paced_rate: float | None = None
+        self.slice_bytes_max = SLICE_BYTES_MAX
         self._unsent_bytes_max = 0
         self._queue = SendQueue()
         self._current: Outgoing | None = None
@@ -130,38 +133,17 @@ class ChunkSender:
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         self.payload_bytes = 0
-        self._stream_bytes = 0
-        """All that was handed to the kernel, with headers and tags."""
-        self.subflows: Subflows | None = None
-        self._prefers_subflows = False
-        self._subflows_in_use: Subflows | None = None
-        """The subflows, once they have replaced the socket."""
 
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
-        if outgoing.header.role == Role.STREAMED and not self._has_streams:
-            self._has_streams = True
-            enlarge_send_buffer(self.socket)
+        self._prepare_for(outgoing.header)
         self._queue.put(outgoing)
         self.wake()
 
-    def send_at_once(self, header: ChunkHeader, data: memoryview) -> bool:
-        """Send a chunk or run from memory in one slice, past the queue. Returns False if it must be
-        `put`. Only encryption gains by this; sendfile(2) copies nothing."""
-        return False
-
-    def _is_free(self, length_bytes: int) -> bool:
-        """Whether no other chunk and no limit has a say in what is sent next."""
-        is_busy = self._queue or self._leaving or self._pumping or self._timer or self._closed
-        if (
-            is_busy
-            or self._rates != (None, None)
-            or self._prefers_subflows
-            or not self._has_streams
-        ):
-            return False
-        bucket = self._bucket
-        return not bucket.limited or (length_bytes <= bucket.quantum_bytes and not bucket.wait_s())
+    def _prepare_for(self, header: ChunkHeader) -> None:
+        if header.role == Role.STREAMED and not self._has_streams:
+            self._has_streams = True
+            enlarge_send_buffer(self.socket)
 
     def wake(self) -> None:
         """Go on, as there may be more to send."""
@@ -178,10 +160,6 @@ class ChunkSender:
     def set_distant(self) -> None:
         """Take the link for slow until its rate is measured."""
         self._slicing = Slicing(is_distant=True)
-
-    def prefer_subflows(self) -> None:
-        """Send on the subflows as soon as there are some."""
-        self._prefers_subflows = True
 
     def set_rates(self, rates: ConnectionRates) -> None:
         """Change the limits, also for the chunk that is being sent."""
@@ -202,7 +180,7 @@ class ChunkSender:
     def _review_pace(self) -> None:
         """Wake the sender if it sleeps for a rate that no longer applies."""
         is_asleep = self._timer is not None and not self._pumping
-        if is_asleep and self._rate_now() != self._pace.rate_bytes_per_s:
+        if is_asleep and self._rate_now() != self._paced_rate:
             assert self._timer is not None
             self._timer.cancel()
             self._pump()
@@ -223,25 +201,15 @@ class ChunkSender:
         self.wake()
         return outgoing is not None
 
-    def leave_loop(self) -> None:
-        """Stop sending, also in the middle of a chunk, until `enter_loop`."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = None
-        self._watch(False)
-
-    def enter_loop(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Continue on the running loop."""
-        self._loop = loop
-        self._pump()
-
     def close(self) -> None:
         """Stop, and report nothing more."""
         if self._closed:
             return
         self._closed = True
         self._queue.clear()
-        self.leave_loop()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._watch(False)
         self.socket.close()
         while self._begun:
             self._begun.popitem()[1].close()
@@ -287,7 +255,8 @@ class ChunkSender:
     def _wait_s(self) -> float:
         """Seconds until the limits allow more. A paced or slow connection keeps little in the
         kernel, where neither a lower rate nor another swarm's turn would apply to it."""
-        pace, rate = self._pace, self._rate_now()
+        pace, rate = self.pace, self._rate_now()
+        self._paced_rate = rate
         if rate != pace.rate_bytes_per_s:
             pace.set_rate(rate)
         if rate is not None:
@@ -307,7 +276,7 @@ class ChunkSender:
 
     def _has_left(self) -> bool:
         self._flush()
-        return self._subflows_in_use is not None or bool(self._poll.poll(0))
+        return bool(self._poll.poll(0))
 
     def _flush(self) -> None:
         """Send what a subclass has kept back. Raises BlockingIOError if some of it remains."""
@@ -319,28 +288,14 @@ class ChunkSender:
     def _watch(self, wants: bool) -> None:
         if wants == self._writing:
             return
-        if self._subflows_in_use is not None:
-            self._subflows_in_use.when_writable(self._pump if wants else None)
-        elif wants:
+        if wants:
             self._loop.add_writer(self._fd, self._pump)
         else:
             self._loop.remove_writer(self._fd)
         self._writing = wants
 
-    def _use_subflows(self, subflows: Subflows) -> None:
-        """Change from the socket to the subflows, once there are several. The change comes between
-        two slices, because the receiver may sleep until all of a slice is in its socket
-        (strew.net.payload.window). Raises BlockingIOError."""
-        if self._subflows_in_use is None and subflows.count > 1:
-            self._flush()
-            self._watch(False)
-            self._subflows_in_use = subflows
-        subflows.fit(self.sending_rate)
-
     def _next(self) -> bool:
         """Begin a slice of the chunk whose turn it is; False if there is none."""
-        if self._prefers_subflows and self.subflows is not None:
-            self._use_subflows(self.subflows)
         self._slicing.measure(self.payload_bytes, self._loop.time())
         is_full = len(self._begun) >= INTERLEAVED_MAX
         while outgoing := self._queue.first(self._begun if is_full else None):
@@ -385,7 +340,7 @@ class ChunkSender:
         header, done_bytes = outgoing.header, outgoing.done_bytes
         short_bytes = self._slicing.slice_bytes(header)
         self._current, self._short_slice_bytes = outgoing, short_bytes
-        self._slice_left = min(outgoing.next_bytes, short_bytes or SLICE_BYTES_MAX)
+        self._slice_left = min(outgoing.next_bytes, short_bytes or self.slice_bytes_max)
         self._queue.charge(header.swarm, self._slice_left)
         self._pending = pack_chunk_header(
             header._replace(kind=TYPE_CHUNK, offset=done_bytes, slice_bytes=self._slice_left)
@@ -403,14 +358,14 @@ class ChunkSender:
             return 0
         fd, offset, length = current.reader.spans[current.span]
         wanted = min(length - current.span_done_bytes, self._slice_left)
-        for bucket in (self._bucket, self._pace):
+        for bucket in (self._bucket, self.pace):
             if bucket.limited:
                 wanted = min(wanted, bucket.quantum_bytes)
         count = self._move(current.header, fd, offset + current.span_done_bytes, wanted)
         if count == 0:
             return 0
         self._bucket.take(count)
-        self._pace.take(count)
+        self.pace.take(count)
         self.payload_bytes += count
         current.span_done_bytes += count
         current.done_bytes += count
@@ -428,18 +383,12 @@ class ChunkSender:
         """Send the rest of the header, then payload; returns payload bytes. Raises
         BlockingIOError."""
         if self._pending:  # MSG_MORE: on its own it would wake the receiver
-            count = self._put(self._pending, socket.MSG_MORE)
+            count = self.socket.send(self._pending, socket.MSG_MORE)
             self._pending = self._pending[count:]
             if self._pending:
                 return 0
         try:
-            if self._subflows_in_use is None:
-                count = os.sendfile(self._fd, fd, offset, wanted)
-                self._stream_bytes += count
-            else:
-                count = self._put(
-                    os.pread(fd, min(wanted, self._subflows_in_use.block_bytes), offset)
-                )
+            count = os.sendfile(self._fd, fd, offset, wanted)
         except OSError as error:
             if error.errno not in _READ_ERRORS:
                 raise
@@ -462,16 +411,7 @@ class ChunkSender:
         return 0
 
     def _send_bytes(self, data: bytes) -> int:
-        return self._put(data)
-
-    def _put(self, data: bytes | memoryview, flags: int = 0) -> int:
-        """Hand bytes to the kernel; returns how many it took. Raises BlockingIOError."""
-        if self._subflows_in_use is None:
-            count = self.socket.send(data, flags)
-        else:
-            count = self._subflows_in_use.send(self._stream_bytes, data)
-        self._stream_bytes += count
-        return count
+        return self.socket.send(data)
 
     def _end(self, outgoing: Outgoing) -> None:
         self._current = None

@@ -194,6 +194,15 @@ class Window:
             self.stream.run_bytes = run_bytes
             self._fit(slack_s, None)
 
+    def fit_fast(self) -> None:
+        """Like `fit`, for a lane of a fast link, whose window is left to the kernel. Close by it
+        needs little of its buffer for that, so whole slices may wait there."""
+        if self.is_far or self._buckets.down.limited:
+            self._minimum = None
+            self._fit(SLACK_S, 1)
+        else:
+            self._low_watermark_max = _UNLIMITED_BYTES
+
     def _fit(self, slack_s: float, senders: int | None) -> None:
         self.fix_buffer(self._rtt_s)  # the limit may have changed
         clamp = self._clamp(slack_s, senders)

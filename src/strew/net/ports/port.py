@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
+import socket
 from collections.abc import Callable
 from functools import partial
 
@@ -28,9 +29,9 @@ from strew.logs import Logger
 from strew.net.encryption.secured import FIRST_BYTE, SecuredTransport
 from strew.net.links.handshake import Handshake
 from strew.net.links.handshaking import CROSSING_S, HANDSHAKE_S, HandshakeProtocol
+from strew.net.links.lane_policy import LanePolicy
 from strew.net.links.peer import ControlEncoder, LinkOwner, PeerLink
 from strew.net.links.rerouting import Rerouting
-from strew.net.links.subflow_policy import SubflowPolicy
 from strew.net.payload.payload_loops import PayloadLoops, Threads
 from strew.net.ports.accepting import Acceptor
 from strew.net.ports.clients import ClientConnections
@@ -46,10 +47,12 @@ from strew.net.sockets.paths import (
     is_own_address,
     min_rtt_s,
     outlasts_queue,
+    sends_small,
     small_socket,
 )
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.hidden import NarrowPath
+from strew.protocol.lanes import LANE_CHANNELS
 from strew.protocol.messages import PeerId
 from strew.protocol.paths import Filler
 from strew.protocol_number import PROTOCOL
@@ -181,8 +184,8 @@ class Port:
         self._path_timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
         self._rerouting = Rerouting(self.dial, self._tasks)
-        self.subflow_policy = SubflowPolicy(
-            lambda link: self._tasks.start(self._dial_subflow(link))
+        self.lane_policy = LanePolicy(
+            self._loops, lambda link, channel: self._tasks.start(self._dial_lane(link, channel))
         )
         self.on_path_check: Callable[[], None] = lambda: None
         """Called each time that the round trips of the links have been measured."""
@@ -334,16 +337,18 @@ class Port:
             if not isinstance(error, OSError):
                 raise
 
-    async def _dial_subflow(self, link: PeerLink) -> None:
-        """Open a subflow to the address at which a link was dialled. It has small segments, so its
-        path needs no check."""
-        hello = self._hello(link.session, "stripe", secrets.token_bytes(32))
-        failed = partial(self.subflow_policy.on_failure, link)
+    async def _dial_lane(self, link: PeerLink, channel: str) -> None:
+        """Open a further lane to the address at which a link was dialled, with segments like those
+        of the first."""
+        hello = self._hello(link.session, channel, secrets.token_bytes(32))
+        failed = partial(self.lane_policy.on_failure, link)
         protocol = self._secured(hello, failed)
         assert link.sockets is not None
         try:
+            port, is_small = link.sockets[0].getpeername()[1], sends_small(link.sockets[1])
+            socket_for = small_socket if is_small else lambda entry: socket.socket(*entry[:3])
             async with asyncio.timeout(HANDSHAKE_S):
-                sock = await connected(link.host, link.sockets[0].getpeername()[1], small_socket)
+                sock = await connected(link.host, port, socket_for)
             await asyncio.get_running_loop().create_connection(lambda: protocol, sock=sock)
         except OSError as error:
             failed(error)
@@ -361,7 +366,7 @@ class Port:
             return None
         address, loop = (host, theirs.port), asyncio.get_running_loop()
         dial = self._dials_by_address.get(address)
-        if dial is None and theirs.channel != "stripe" and address not in self._answered:
+        if dial is None and theirs.channel not in LANE_CHANNELS and address not in self._answered:
             answered = self._answered[address] = loop.create_future()
             timer = loop.call_later(CROSSING_S, self._end_answered, address, None)
             answered.add_done_callback(lambda _: timer.cancel())
@@ -373,12 +378,12 @@ class Port:
 
     def _check_paths(self) -> None:
         """Replace links that lose large packets by links with small segments, measure round trips,
-        and find the links that need subflows or have a new route."""
+        and find the links that need more or fewer lanes, or have a new route."""
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
             link.measure_round_trip(loop.time())
-            self.subflow_policy.check(link)
+            self.lane_policy.check(link)
             if link.certified.token:  # TLS applies a revocation at its next read or write
                 link.send(Filler(0))
         for link in self._narrow_links():
@@ -437,8 +442,8 @@ class Port:
         """Take over a connection that has finished its handshake. The second one of a dial
         completes the link."""
         certified = transport.get_extra_info(CERTIFIED)
-        if hello.channel == "stripe":
-            self._add_subflow(hello, transport, rest, dialled)
+        if hello.channel in LANE_CHANNELS:
+            self._add_lane(hello, transport, rest, dialled)
             return
         key = (hello.node, hello.session)
         other = self._half_open.pop(key, None)
@@ -463,7 +468,8 @@ class Port:
         if (zone := certified_zone(transport)) is not None:
             hello = msgspec.structs.replace(hello, zone=zone)
         link = PeerLink(
-            hello, certified, host, dialled, self._owner, self._encoder, self._link_closed
+            *(hello, certified, host, dialled),
+            *(self._owner, self.lane_policy, self._encoder, self._link_closed),
         )
         link.tunnel_rtt_s = self.tunnels.get((host, port))
         future = self._dials.get(hello.session) if dialled else None
@@ -492,21 +498,20 @@ class Port:
         if future is not None and not future.done():
             future.set_result(link)
 
-    def _add_subflow(
+    def _add_lane(
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
-        """Give a subflow to its link, or close it. It must come from the same dial as the link, and
-        have the same identity."""
+        """Give a further lane to its link, or close it. It must come from the same dial as the
+        link, and have the same identity."""
         link, raw = self.links.get(PeerId(hello.node)), _raw(transport)
-        if (
+        self.clients.remove(raw)
+        if not (
             link is not None
             and (link.epoch, link.session, link.dialled) == (hello.epoch, hello.session, dialled)
             and link.certified == transport.get_extra_info(CERTIFIED)
-            and not rest
+            and self.lane_policy.add(link, hello.channel, transport, rest)
         ):
-            self.subflow_policy.add(link, transport)
-        self.clients.remove(raw)
-        raw.abort()
+            raw.abort()
 
     def _expire(self, key: tuple[str, str], transport: asyncio.Transport) -> None:
         """Close the first connection of a link whose second did not come in time."""
@@ -534,7 +539,7 @@ class Port:
             self._paths.note(link.host, asyncio.get_running_loop().time())
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
-        self.subflow_policy.forget(link)
+        self.lane_policy.forget(link)
         self._rerouting.forget(link)
 
     async def close(self) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import socket
 import struct
+import termios
 
 from strew.net.sockets.linux import TCP_CONGESTION
 
@@ -39,6 +41,15 @@ def packets_rtt_s(sock: socket.socket) -> float:
         _option(sock, socket.TCP_INFO, _ROUND_TRIP.size)
     )
     return 1e-6 * (rtt_us + deviation_us) if idle_ms < RECENT_MS else 0.0
+
+
+def unacknowledged_bytes(sock: socket.socket) -> int:
+    """The bytes that the kernel has taken and not delivered; 0 for a closed connection."""
+    try:
+        count: int = struct.unpack("=i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))[0]
+    except (OSError, ValueError):
+        return 0
+    return count
 
 
 def is_slowed_by_loss(sock: socket.socket) -> bool:

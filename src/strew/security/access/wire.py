@@ -12,7 +12,7 @@ from typing import Final, get_args
 
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
-from strew.protocol import gateways, hidden, messages, packing, paths, streams
+from strew.protocol import gateways, hidden, lanes, messages, packing, paths, streams
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_READY
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
@@ -76,6 +76,8 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     paths.Attached: Proof.LINK,
     paths.Stretched: Proof.LINK,
     paths.Filler: Proof.LINK,
+    lanes.LanesWanted: Proof.LINK,
+    lanes.LanesGranted: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
 """Messages on a control connection."""

@@ -120,7 +120,7 @@ class LagWatch:
         if lag.lag_bytes < 0.0 or not lag.waiting & waiting:
             lag.lag_bytes, lag.due_bytes, lag.since_s = 0.0, 0.0, now
         lag.waiting, lag.sent_bytes = waiting, subscriber.sent_bytes
-        runs_bytes = LAG_RUNS * self._relay.run_bytes(subscriber)
+        runs_bytes = LAG_RUNS * subscriber.lanes * self._relay.run_bytes(subscriber)
         share_bytes = LAG_RATIO * state.average_bytes * len(state.lengths)
         allowed_bytes = max(runs_bytes, share_bytes, min(runs_bytes + share_bytes, UNEVEN_BYTES))
         if self._spans_zones:

@@ -33,14 +33,16 @@ CHEAP_S, CHEAP_BYTES = 0.045, 320 << 10
 ones would cost the processor more time than they save."""
 
 LONG_BYTES, LONG_S = 512 << 10, 0.02
-"""A run is longer than this only if it flows in this time. Higher: more memory, for no gain."""
+"""A run is longer than this only if it flows in this time, or its link has lanes for long slices.
+Higher: more memory, for no gain."""
 
 BACKGROUND_RATIO, FOREGROUND_S = 1 / 64, 0.3
 """While other streams flow through a machine, and for this long after, each background stream that
 begins there gets this share. Their trees use other connections, whose queues cannot arrange it."""
 
 QUEUED_RUNS = 1.5
-"""What is queued for a subscriber, at least. The second run fills the gap after the first."""
+"""What is queued for each lane of a subscriber, at least. The second run fills the gap after the
+first."""
 
 
 class Subscriber(Struct, eq=False):
@@ -56,6 +58,9 @@ class Subscriber(Struct, eq=False):
     sent_bytes: int = 0
     recent_bytes: float = 0.0
     """What it took in about the last `RUN_S`."""
+    lanes: int = 1
+    are_lanes_long: bool = False
+    """See `ChunkSent`."""
     turn_bytes: float = 0.0
     """A background stream goes on when `UploadSlots.foreground_bytes` has reached this."""
 
@@ -162,6 +167,7 @@ class Relay:
         state.streaming_bytes -= length_bytes
         if type(event) is ChunkSent:
             subscriber.neighbour.count_sent(length_bytes, now - subscriber.moved_s)
+            subscriber.lanes, subscriber.are_lanes_long = event.lanes, event.are_long
             subscriber.sent_bytes += length_bytes
             subscriber.recent_bytes += length_bytes
             if state.origin and not self.gives_way(now):
@@ -182,6 +188,8 @@ class Relay:
     def run_bytes(self, subscriber: Subscriber) -> float:
         """The usual length of a subscriber's next run."""
         long_bytes = max(LONG_BYTES, subscriber.recent_bytes * LONG_S / RUN_S)
+        if subscriber.are_lanes_long:
+            long_bytes = CHUNK_BYTES_MAX
         pair_bytes = min(subscriber.sent_bytes, 2 * self._state.average_bytes)
         timely_bytes = max(pair_bytes, subscriber.recent_bytes)
         length_bytes = min(self._slice_bytes(subscriber), timely_bytes, long_bytes)
@@ -197,7 +205,7 @@ class Relay:
         state = self._state
         while ready := subscriber.wanted & (state.have.bits | self._passing):
             run_bytes = self.run_bytes(subscriber)
-            if subscriber.sending_bytes >= QUEUED_RUNS * run_bytes:
+            if subscriber.sending_bytes >= QUEUED_RUNS * subscriber.lanes * run_bytes:
                 return
             if state.origin and not self._has_turn(subscriber, run_bytes, now):
                 return
@@ -215,9 +223,8 @@ class Relay:
             subscriber.sending |= bits
             subscriber.sending_bytes += length_bytes
             state.streaming_bytes += length_bytes
-            slices = (
-                max(1, round(length_bytes / self._slice_bytes(subscriber))) if count == 1 else 1
-            )
+            is_whole = count > 1 or subscriber.are_lanes_long
+            slices = 1 if is_whole else max(1, round(length_bytes / self._slice_bytes(subscriber)))
             peer = subscriber.neighbour.id
             state.actions.append(SendChunk(peer, state.key, index, Role.STREAMED, count, slices))
 

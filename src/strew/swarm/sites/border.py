@@ -107,6 +107,8 @@ class Border:
                 self.importing.on_have(neighbour)
             case Request() | Renew():
                 self.exporting.on_request(neighbour, message.index, now)
+            case Cancel() if self.importing.cancel(neighbour, message.index):
+                pass  # it leaves out a chunk that it was asked for
             case Cancel():
                 state.actions.append(CancelSend(neighbour.id, state.key, message.index))
             case Nack():

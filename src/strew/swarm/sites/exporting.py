@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from strew.protocol.messages import Close, Nack, Offer
+from strew.protocol.messages import Cancel, Close, Nack, Offer
 from strew.swarm.haves import Haves
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
@@ -73,9 +73,13 @@ class Exporting:
             state.send_chunk(requester, index, now)
 
     def on_sent(self, receiver: Neighbour, index: int, now: float, *, done: bool) -> None:
-        """A chunk was sent, or will not be."""
+        """A chunk was sent, or will not be. Chunks overtake each other on lanes, so the receiver
+        must be told of one that is left out."""
         started_s = receiver.sending.pop(index, None)
-        if started_s is None or not done:
+        if started_s is None:
+            return
+        if not done:
+            self._state.send(receiver, Cancel(self._state.key, index))
             return
         length_bytes = self._state.lengths[index]
         self._state.sent_bytes += length_bytes

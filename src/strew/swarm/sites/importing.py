@@ -14,7 +14,6 @@ all slow down, this site's link has, and asking again would send the chunks twic
 from __future__ import annotations
 
 import math
-from itertools import takewhile
 
 from msgspec import Struct
 
@@ -202,7 +201,6 @@ class Importing:
         """A chunk's header came."""
         sender = self._senders.setdefault(source, _Sender())
         is_after_gap = now > sender.recent_s + GAP_S and not self._imports.arrivals(source)
-        self._cancel_skipped(source, index)
         requested_s = self._imports.begin(source, index, now, pushed=False)
         if requested_s is not None:
             sender.waiting_bytes -= self._state.lengths[index]
@@ -212,14 +210,6 @@ class Importing:
             sender.queued_s += weight * (sample_s - sender.queued_s)
         sender.progress_s, sender.stored_then = now, self._stored
         self._stir(source)
-
-    def _cancel_skipped(self, source: Neighbour, index: int) -> None:
-        """Forget the requests to a source that are older than the one for this chunk. A sender
-        keeps the order of the requests, so it could not read what it has skipped."""
-        if self._imports.find(source, index, arriving=False):
-            earlier = takewhile(lambda d: d.index != index, self._imports.from_sender(source))
-            for request in [delivery for delivery in earlier if not delivery.arriving]:
-                self.cancel(source, request.index)
 
     def on_stored(self, source: Neighbour | None, index: int, now: float) -> None:
         """A chunk is stored; `source` is None if it did not come from another site."""
