@@ -186,14 +186,25 @@ async def test_a_run_is_sent_on_from_its_buffer_which_goes_back_after_its_last_u
 async def test_a_link_asks_for_the_lanes_that_its_rate_and_length_need(
     threaded, monkeypatch, mib_per_s, rtt_s, lanes
 ):
-    link, policy, asked = threaded[0].link, threaded[0].port.lane_policy, []
+    assert asked_at(threaded[0], monkeypatch, mib_per_s, rtt_s) == lanes
+
+
+def asked_at(station, monkeypatch, mib_per_s, rtt_s):
+    link, policy, asked = station.link, station.port.lane_policy, []
     monkeypatch.setattr(lane_policy, "LOOK_S", 0.05)
     link.rtt_s, link.send = rtt_s, asked.append
     for now in (0.0, 1.0):
         policy._clock = lambda now=now: now
         link.lanes.first.sender.payload_bytes = int(now * mib_per_s * MIB)
         policy.on_sent(link)
-    assert asked == [LanesWanted(0, lanes, True)] * bool(lanes)
+    assert all(message.are_fast for message in asked)
+    return sum(message.count for message in asked)
+
+
+@pytest.mark.parametrize(("mib_per_s", "lanes"), [(10, 0), (20, 1)])
+async def test_a_slower_link_of_a_busy_node_counts_as_fast(threaded, monkeypatch, mib_per_s, lanes):
+    threaded[0].port.lane_policy._buckets = Mock(pace_bytes_per_s=100 * MIB)
+    assert asked_at(threaded[0], monkeypatch, mib_per_s, 0.0002) == lanes
 
 
 async def test_a_far_link_that_losses_slow_down_gets_lanes_without_threads(threaded, monkeypatch):

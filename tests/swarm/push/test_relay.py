@@ -7,6 +7,7 @@ import pytest
 from strew.protocol import codec
 from strew.protocol.messages import (
     ChunkArriving,
+    ChunkSent,
     Role,
 )
 from strew.swarm.push.children import FILLED_MAX
@@ -90,3 +91,16 @@ def test_a_relay_counts_as_sending_between_two_runs() -> None:
         drained(board, "a")
     assert board.swarm.link_states(board.now + 0.05).up is Uplink.SENDING
     assert board.slots.foreground_bytes == 3000
+
+
+@pytest.mark.parametrize(("lanes", "are_long"), [(1, False), (4, False), (4, True)])
+def test_each_lane_has_runs_queued_and_long_lanes_get_long_ones(lanes, are_long) -> None:
+    board = Board(4000, have=range(4000), chunk_bytes=256 << 10)
+    board.joins("a", fit=False)
+    board.subscribes("a")
+    for _ in range(12):
+        sent = board.queued["a"].pop(0)
+        facts = (0, sent.count, Role.STREAMED, lanes, are_long)
+        board.play(ChunkSent("a", KEY, sent.index, *facts))
+    runs = [action.count * (256 << 10) for action in board.queued["a"]]
+    assert len(runs) > lanes and (max(runs) > codec.SLICE_BYTES_MAX) == are_long

@@ -24,6 +24,7 @@ from strew.net.links.peer import PeerLink
 from strew.net.payload.payload_loops import PayloadLoops
 from strew.net.payload.window import FAST_BYTES_PER_S
 from strew.net.sockets.congestion import is_slowed_by_loss, unacknowledged_bytes
+from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import CHUNK_BYTES_MAX
 from strew.protocol.lanes import FROM_DIALLER, LANES_MAX, TO_DIALLER, LanesGranted, LanesWanted
 from strew.store.system.cores import available_memory_bytes
@@ -31,6 +32,10 @@ from strew.store.system.cores import available_memory_bytes
 LANE_BYTES_PER_S = 128 << 20
 """A fast link gets a lane for each multiple of this rate. One thread, and one connection in a
 cloud, can carry several times as much, so the rate can rise until the next look."""
+
+BUSY_RATIO = 0.25
+"""A node is limited by its processor from FAST_BYTES_PER_S on. Each of its links with this share of
+that rate then counts as fast, so that a run passes through the node in one piece."""
 
 FLIGHT_BYTES = 2 << 20
 """A lane that delivers this much in a round trip is close to the default buffers of Linux."""
@@ -86,8 +91,11 @@ class LanePolicy:
     """Decides which links of a port get lanes. `dial` opens a lane of a link with a channel, which
     then comes to `add`."""
 
-    def __init__(self, loops: PayloadLoops, dial: Callable[[PeerLink, str], object]) -> None:
+    def __init__(
+        self, loops: PayloadLoops, buckets: RateBuckets, dial: Callable[[PeerLink, str], object]
+    ) -> None:
         self._loops = loops
+        self._buckets = buckets
         self._dial = dial
         self._clock = asyncio.get_running_loop().time
         self._links: dict[PeerLink, _Link] = {}
@@ -111,10 +119,10 @@ class LanePolicy:
         delivered_bytes = lanes.sent_bytes - sum(unacknowledged_bytes(x.socket) for x in lanes.all)
         state.looked = now, delivered_bytes
         rate = (delivered_bytes - before_bytes) / (now - looked_s)
-        count = self._loops.lanes_min
+        count, node_rate = self._loops.lanes_min, max(rate, self._buckets.pace_bytes_per_s)
         if rate * link.rtt_s >= FLIGHT_BYTES * len(lanes.in_use):
             count = LANES_MAX
-        elif rate >= FAST_BYTES_PER_S:
+        elif node_rate >= FAST_BYTES_PER_S and rate >= BUSY_RATIO * FAST_BYTES_PER_S:
             count = max(count, 1 + int(rate / LANE_BYTES_PER_S))
         if count:
             self.ask(link, count, are_fast=True)

@@ -185,7 +185,9 @@ class Port:
         self._tasks = Tasks()
         self._rerouting = Rerouting(self.dial, self._tasks)
         self.lane_policy = LanePolicy(
-            self._loops, lambda link, channel: self._tasks.start(self._dial_lane(link, channel))
+            self._loops,
+            buckets,
+            lambda link, channel: self._tasks.start(self._dial_lane(link, channel)),
         )
         self.on_path_check: Callable[[], None] = lambda: None
         """Called each time that the round trips of the links have been measured."""

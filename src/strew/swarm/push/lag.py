@@ -120,7 +120,11 @@ class LagWatch:
         if lag.lag_bytes < 0.0 or not lag.waiting & waiting:
             lag.lag_bytes, lag.due_bytes, lag.since_s = 0.0, 0.0, now
         lag.waiting, lag.sent_bytes = waiting, subscriber.sent_bytes
-        runs_bytes = LAG_RUNS * subscriber.lanes * self._relay.run_bytes(subscriber)
+        runs_bytes = LAG_RUNS * max(  # what a sibling's lanes take at once seems to be due here too
+            each.lanes * self._relay.run_bytes(each)
+            for each in self._lags
+            if each is subscriber or each.are_lanes_long
+        )
         share_bytes = LAG_RATIO * state.average_bytes * len(state.lengths)
         allowed_bytes = max(runs_bytes, share_bytes, min(runs_bytes + share_bytes, UNEVEN_BYTES))
         if self._spans_zones:
