@@ -1,7 +1,7 @@
 """One real node at full speed, in the place that it would have among 1000 machines.
 
 It is an inner node, with encrypted links to two parents and two children (bench.cases.neighbours).
-With payload threads from the start, the main thread moves no payload. So the run gives the costs
+With lanes on payload threads, the main thread moves no payload. So the run gives the costs
 for `strew sim --cpu-chunk` and `--cpu-gib`. Gossip and other neighbours are not included.
 """
 

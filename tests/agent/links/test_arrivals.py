@@ -312,6 +312,18 @@ def test_a_chunk_that_is_not_in_the_manifest_ends_the_connection(parts: Parts) -
         parts.arrivals.begins(parts.link, Link(PEER, Beside()), header)
 
 
+@pytest.mark.parametrize(("slice_bytes", "is_passing"), [(1000, True), (2000, False)])
+def test_only_a_chunk_in_short_slices_is_copied_for_those_below(
+    parts: Parts, monkeypatch: pytest.MonkeyPatch, slice_bytes: int, is_passing: bool
+) -> None:
+    monkeypatch.setattr("strew.agent.links.arrivals.SLICE_BYTES_MAX", 2000)
+    parts.arrivals._is_subscribed = lambda header: True
+    header = parts.header(Role.STREAMED)._replace(slice_bytes=slice_bytes)
+    assert parts.arrivals.begins(parts.link, parts.link, header)
+    assert bool(parts.arrivals.passing) == is_passing
+    parts.arrivals.give_up([parts.link])
+
+
 # --- runs -----------------------------------------------------------------------------------------
 
 SLICES = pytest.mark.parametrize("slice_bytes", [1 << 20, 100_000, 5000])

@@ -55,6 +55,11 @@ def test_a_copy_that_is_long_at_any_permitted_rate_sends_no_probe():
     assert chosen(8, 8 * MIB, 1000 * MBIT, limit=50 * MBIT) == (True, 0)
 
 
+def test_a_large_copy_to_one_host_on_a_fast_link_starts_a_node_unless_that_needs_the_bundle():
+    assert chosen(1, 256 * MIB, 10_000 * MBIT) == (True, 0)
+    assert chosen(1, 256 * MIB, 10_000 * MBIT, is_bare=True)[0] is False
+
+
 def test_the_bundle_is_not_brought_for_less_than_its_own_size():
     assert chosen(2, 4 * MIB, 5 * MBIT)[0] and not chosen(2, 4 * MIB, 5 * MBIT, is_bare=True)[0]
 

@@ -18,6 +18,10 @@ NODE_SHARE: Final = 0.5
 """The time of nodes for one copy, as a share of that of a login. They pack better on slow links,
 and need less processor time on fast ones."""
 
+LOGIN_BYTES_MAX: Final = 200 << 20
+"""A host that has strew and lacks more is done sooner with a node. On a fast link the processor
+limits both a login and the start of a node, so this size hardly depends on the machine."""
+
 SLOWEST_BYTES_PER_S, FASTEST_BYTES_PER_S = 100e3, 200e6
 """The rate of the logins is taken to be within these bounds."""
 
@@ -86,7 +90,8 @@ class Choice:
             node_bytes = NODE_SHARE * self._largest_bytes + BUNDLE_BYTES * self.needs_bundle
             start_s = START_S + START_S_PER_ENTRY * self.entries
             even_bytes_per_s = (all_bytes - node_bytes) / start_s
-            if even_bytes_per_s <= self._limit:
+            is_large = self._largest_bytes > LOGIN_BYTES_MAX and not self.needs_bundle
+            if even_bytes_per_s <= self._limit and not is_large:
                 gain = even_bytes_per_s / self._best_bytes_per_s
                 share = min(1.0, self._probed_s / PROBES_S)
                 if gain <= 1 + share:
