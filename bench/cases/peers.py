@@ -52,6 +52,8 @@ from strew.swarm.push.trees import deal, slice_bytes_for
 DEPTH = 10
 """The depth of the trees of 1000 machines, which decides the length of runs."""
 
+OFFER_EVERY_RUNS = 32
+
 FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX + 2 * TAG_BYTES
 DROPPED = bytearray(FRAME_BYTES_MAX)
 
@@ -212,8 +214,9 @@ class Neighbour:
 
     def _on_message(self, message: Wire) -> None:
         if isinstance(message, LanesWanted):
-            self.link.send(LanesGranted(0, message.count, True))
-            for _ in range(message.count):
+            count = 0 if message.only_if_busy else message.count
+            self.link.send(LanesGranted(0, count, True))
+            for _ in range(count):
                 self._drop_from(self.link.lane(TO_DIALLER))
         else:
             self._messages.put(message)
@@ -246,13 +249,16 @@ class Neighbour:
         self.wait_for(Subscribe)
 
     def send(self, fd: int) -> int:
-        """Send the stream on a fast lane. Returns the number of its runs."""
-        self.link.send(LanesWanted(0, 1, True))
-        granted = self.wait_for(LanesGranted)
-        self._lane = self.link.lane(FROM_DIALLER) if granted.count else self.link.data
-        if granted.count and granted.take_long:
-            self._lane.slice_bytes_max = CHUNK_BYTES_MAX
-        self._lane.push(fd, self._manifest, self._runs)
+        """Send the stream, on a further lane once the node takes one. Returns the number of its
+        runs."""
+        self._lane = self.link.data
+        for start in range(0, len(self._runs), OFFER_EVERY_RUNS):
+            if self._lane is self.link.data:
+                self.link.send(LanesWanted(0, 1, True, only_if_busy=True))
+                if self.wait_for(LanesGranted).count:
+                    self._lane = self.link.lane(FROM_DIALLER)
+                    self._lane.slice_bytes_max = CHUNK_BYTES_MAX
+            self._lane.push(fd, self._manifest, self._runs[start : start + OFFER_EVERY_RUNS])
         return len(self._runs)
 
     def receive(self) -> int:

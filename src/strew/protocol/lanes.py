@@ -21,10 +21,11 @@ LaneCount = Annotated[int, msgspec.Meta(ge=0, le=LANES_MAX)]
 
 class LanesWanted(Wire, frozen=True, array_like=True, gc=False):
     """The sender of this wants to send on `count` more lanes. If they `are_fast`, they are worth
-    threads."""
+    threads. With `only_if_busy` the sender does not need them, but the receiver may."""
 
     count: LaneCount
     are_fast: bool
+    only_if_busy: bool = False
 
 
 class LanesGranted(Wire, frozen=True, array_like=True, gc=False):

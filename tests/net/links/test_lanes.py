@@ -4,6 +4,7 @@ up."""
 import random
 import socket
 import struct
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from strew.net.links import lane_policy
 from strew.net.links.lane_policy import FAST_LANE_BYTES, IDLE_S, SLOWED_CHECKS
 from strew.net.links.lanes import QUEUED_MAX
-from strew.net.payload.payload_loops import Lent, PayloadLoops
+from strew.net.payload.payload_loops import Lent, Threads
 from strew.net.payload.sending import ConnectionRates
 from strew.net.sockets.congestion import is_slowed_by_loss
 from strew.protocol.codec import CHUNK_BYTES_MAX, SLICE_BYTES_MAX
@@ -36,7 +37,7 @@ both_ways = pytest.mark.parametrize("direction", [1, -1], ids=["from dialler", "
 
 async def linked(issuer, threads, monkeypatch):
     monkeypatch.setattr(ends, "PAYLOAD_LOOPS", threads)
-    monkeypatch.setattr(PayloadLoops, "lanes_min", 0)
+    monkeypatch.setattr(ends, "Threads", partial(Threads, on_demand=True))
     monkeypatch.setattr(lane_policy, "LOOK_S", 3600.0)  # loopback is fast
     monkeypatch.setattr(lane_policy, "available_memory_bytes", lambda: 1 << 40)
     monkeypatch.setattr("strew.net.links.lanes.STARTING_ROUND_TRIPS", 0)
@@ -176,8 +177,8 @@ async def test_a_run_is_sent_on_from_its_buffer_which_goes_back_after_its_last_u
     ("mib_per_s", "rtt_s", "lanes"),
     [
         (60, 0.0002, 0),
-        (110, 0.0002, 1),
-        (600, 0.0002, 5),
+        (250, 0.0002, 0),
+        (600, 0.0002, 3),
         (9000, 0.0002, 8),
         (15, 0.1, 0),
         (22, 0.1, 8),
@@ -189,22 +190,33 @@ async def test_a_link_asks_for_the_lanes_that_its_rate_and_length_need(
     assert asked_at(threaded[0], monkeypatch, mib_per_s, rtt_s) == lanes
 
 
-def asked_at(station, monkeypatch, mib_per_s, rtt_s):
+def asked_at(station, monkeypatch, mib_per_s, rtt_s, is_busy=False):
     link, policy, asked = station.link, station.port.lane_policy, []
     monkeypatch.setattr(lane_policy, "LOOK_S", 0.05)
+    monkeypatch.setattr(station.port._loops, "is_busy", lambda: is_busy)
     link.rtt_s, link.send = rtt_s, asked.append
     for now in (0.0, 1.0):
         policy._clock = lambda now=now: now
         link.lanes.first.sender.payload_bytes = int(now * mib_per_s * MIB)
         policy.on_sent(link)
     assert all(message.are_fast for message in asked)
-    return sum(message.count for message in asked)
+    return sum(message.count for message in asked if not message.only_if_busy)
 
 
-@pytest.mark.parametrize(("mib_per_s", "lanes"), [(10, 0), (20, 1)])
+@pytest.mark.parametrize(("mib_per_s", "lanes"), [(10, 0), (20, 1), (200, 2)])
 async def test_a_slower_link_of_a_busy_node_counts_as_fast(threaded, monkeypatch, mib_per_s, lanes):
     threaded[0].port.lane_policy._buckets = Mock(pace_bytes_per_s=100 * MIB)
-    assert asked_at(threaded[0], monkeypatch, mib_per_s, 0.0002) == lanes
+    assert asked_at(threaded[0], monkeypatch, mib_per_s, 0.0002, is_busy=True) == lanes
+
+
+async def test_a_receiver_takes_an_offered_lane_once_it_is_busy(threaded, monkeypatch):
+    low, high = threaded
+    monkeypatch.setattr(lane_policy, "OFFER_AGAIN_S", 0.0)
+    for is_busy in (False, True):
+        monkeypatch.setattr(high.port._loops._load, "is_high", lambda is_busy=is_busy: is_busy)
+        assert low.port.lane_policy.ask(low.link, 1, are_fast=True, only_if_busy=True)
+        await round_trip(low, high)
+        await until(lambda is_busy=is_busy: len(high.link.lanes.receiving) == is_busy)
 
 
 async def test_a_far_link_that_losses_slow_down_gets_lanes_without_threads(threaded, monkeypatch):

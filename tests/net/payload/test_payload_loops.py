@@ -11,7 +11,9 @@ import pytest
 
 from strew.net.payload import payload_loops
 from strew.net.payload.payload_loops import (
+    LOAD_OVER_S,
     Calls,
+    Load,
     PayloadLoops,
     Threads,
     threads_for,
@@ -69,6 +71,29 @@ async def test_no_thread_starts_while_there_is_a_rate_limit() -> None:
     assert not (loops.has_threads or loops.lanes_min)
     buckets.up.set_rate(None)
     assert loops.has_threads and loops.lanes_min == 1
+
+
+@pytest.mark.parametrize(
+    ("core_ratio", "idle_cores", "is_high"),
+    [
+        pytest.param(0.95, 1, True, id="the loop is the limit"),
+        pytest.param(0.95, 0.1, False, id="no other core has time"),
+        pytest.param(0.3, 1, False, id="the link, or a crowded machine"),
+    ],
+)
+def test_the_load_is_high_if_the_loop_takes_most_of_a_core(
+    core_ratio: float, idle_cores: float, is_high: bool
+) -> None:
+    now = cpu_s = 0.0
+    load = Load(lambda: now, lambda: cpu_s, lambda: idle_cores * now)
+    now += 3600  # idle time does not count against what follows
+    assert not load.is_high()
+    answers = []
+    for _ in range(7):
+        step_s = 0.4 * LOAD_OVER_S
+        now, cpu_s = now + step_s, cpu_s + core_ratio * step_s
+        answers.append(load.is_high())
+    assert answers == [False] * 5 + [is_high] * 2
 
 
 async def test_calls_are_made_in_order_also_after_one_that_fails() -> None:

@@ -1,9 +1,9 @@
 """Gives further lanes to the links for which one connection is too little.
 
-A sender finds that its link is fast, that it is so long that the kernel's buffers limit it, or that
-lost packets slow it down. It asks with `LanesWanted`, and the peer answers with `LanesGranted`. The
-end that dialled the link dials the lanes, because the other may not reach it through NAT. The
-sender closes them when they are idle.
+A sender finds that its link is fast, that it keeps a main loop busy, that it is so long that the
+kernel's buffers limit it, or that lost packets slow it down. It asks with `LanesWanted`, and the
+peer answers with `LanesGranted`. The end that dialled the link dials the lanes, because the other
+may not reach it through NAT. The sender closes them when they are idle.
 
 Each lane holds a run at each hop, which delays the last machine. So a fast link gets no more lanes
 than its rate needs.
@@ -29,13 +29,16 @@ from strew.protocol.codec import CHUNK_BYTES_MAX
 from strew.protocol.lanes import FROM_DIALLER, LANES_MAX, TO_DIALLER, LanesGranted, LanesWanted
 from strew.store.system.cores import available_memory_bytes
 
-LANE_BYTES_PER_S = 128 << 20
-"""A fast link gets a lane for each multiple of this rate. One thread, and one connection in a
-cloud, can carry several times as much, so the rate can rise until the next look."""
+LANE_BYTES_PER_S = 256 << 20
+"""A link gets a lane for each multiple of this rate, and one more. A connection in a cloud can
+carry twice as much, so the rate can rise until the next look."""
 
-BUSY_RATIO = 0.25
-"""A node is limited by its processor from FAST_BYTES_PER_S on. Each of its links with this share of
-that rate then counts as fast, so that a run passes through the node in one piece."""
+BUSY_BYTES_PER_S = 16 << 20
+"""Below LANE_BYTES_PER_S, threads cost up to a third more processor time than the main loop. A link
+with this rate gets them only if its node moves FAST_BYTES_PER_S, and one of its ends is busy."""
+
+OFFER_AGAIN_S = 0.2
+"""The pause after which a receiver that was not busy is asked again."""
 
 FLIGHT_BYTES = 2 << 20
 """A lane that delivers this much in a round trip is close to the default buffers of Linux."""
@@ -83,7 +86,7 @@ class _Link:
         """The time of the last look, and the bytes that had been delivered."""
         self.slowed_checks = 0
         self.asked: LanesWanted | None = None
-        self.may_ask_s = self.failed_until_s = -math.inf
+        self.may_ask_s = self.may_offer_s = self.failed_until_s = -math.inf
         self.outgoing, self.incoming = _Granted(), _Granted()
 
 
@@ -122,10 +125,13 @@ class LanePolicy:
         count, node_rate = self._loops.lanes_min, max(rate, self._buckets.pace_bytes_per_s)
         if rate * link.rtt_s >= FLIGHT_BYTES * len(lanes.in_use):
             count = LANES_MAX
-        elif node_rate >= FAST_BYTES_PER_S and rate >= BUSY_RATIO * FAST_BYTES_PER_S:
+        elif rate >= LANE_BYTES_PER_S:
             count = max(count, 1 + int(rate / LANE_BYTES_PER_S))
         if count:
             self.ask(link, count, are_fast=True)
+        elif rate >= BUSY_BYTES_PER_S and node_rate >= FAST_BYTES_PER_S:
+            count = 1 + (rate >= 2 * FAST_BYTES_PER_S)  # one slow core may be its limit
+            self.ask(link, count, are_fast=True, only_if_busy=not self._loops.is_busy())
 
     def check(self, link: PeerLink) -> None:
         """Close idle lanes, and ask for lanes on a far link that lost packets keep slowing down. To
@@ -141,18 +147,21 @@ class LanePolicy:
         if state.slowed_checks >= SLOWED_CHECKS and self.ask(link, LANES_MAX, are_fast=False):
             _log.info("a link without BBR loses packets: using more connections", host=link.host)
 
-    def ask(self, link: PeerLink, count: int, *, are_fast: bool) -> bool:
+    def ask(
+        self, link: PeerLink, count: int, *, are_fast: bool, only_if_busy: bool = False
+    ) -> bool:
         """Ask for what a link lacks of `count` lanes, if it may have more. Returns whether it did
         so. A tunnel is one connection anyway."""
         state, now = self._state_of(link), self._clock()
         more = min(count, LANES_MAX) - len(link.lanes.sending)
         is_early = now < max(state.may_ask_s, state.failed_until_s)
+        is_early |= only_if_busy and now < state.may_offer_s
         if more <= 0 or is_early or link.tunnel_rtt_s is not None:
             return False
         state.may_ask_s = now + AGAIN_S
         more = min(more, self._room(has_thread=are_fast and self._loops.has_threads))
         if more > 0:
-            state.asked = LanesWanted(0, more, are_fast)
+            state.asked = LanesWanted(0, more, are_fast, only_if_busy)
             link.send(state.asked)
         return more > 0
 
@@ -166,7 +175,8 @@ class LanePolicy:
             has_thread = message.are_fast and self._loops.has_threads
             room = min(LANES_MAX - len(link.lanes.receiving), self._room(has_thread=has_thread))
             count = max(0, min(message.count, room))
-            if state.incoming.left(now) or now < state.failed_until_s:
+            is_needless = message.only_if_busy and not self._loops.is_busy()
+            if is_needless or state.incoming.left(now) or now < state.failed_until_s:
                 count = 0
             else:
                 state.incoming = _Granted(count, has_thread, False, until_s)
@@ -174,6 +184,8 @@ class LanePolicy:
         elif state.asked is not None:
             asked, state.asked = state.asked, None
             count = min(message.count, asked.count)
+            if asked.only_if_busy and not count:
+                state.may_offer_s, state.may_ask_s = now + OFFER_AGAIN_S, -math.inf
             has_thread = asked.are_fast and self._loops.has_threads
             state.outgoing = _Granted(count, has_thread, has_thread and message.take_long, until_s)
         else:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -21,12 +22,13 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
+from strew import clocks
 from strew.net.encryption.scratch import scratch
 from strew.net.payload.receiving import BUFFERS_MAX, BufferPool, SliceBuffer
 from strew.net.sockets.limits import RateBuckets
 from strew.protocol.codec import CHUNK_BYTES_MAX
 from strew.protocol.streams import TREES
-from strew.store.system.cores import available_cores
+from strew.store.system.cores import available_cores, read_ticks
 from strew.tasks import Tasks, in_thread, together
 
 LOOPS_MAX = 8
@@ -36,6 +38,17 @@ BUFFERS_EACH = 2
 """Buffers for each lane that receives on a thread: one is filled while the other is sent on."""
 
 STOP_WITHIN_S = 10.0
+
+LOAD_OVER_S = 0.1
+"""Interval over which the load is measured. Lower: a node on a crowded machine has a core to itself
+for that long by chance; higher: more of a download passes on one core."""
+
+BUSY_RATIO = 0.75
+"""Share of a core from which the main loop is the limit. Where many processes share few cores, none
+gets as much, and threads would only add to the load."""
+
+IDLE_CORES = 0.35
+"""The cores that must be idle meanwhile. Otherwise the threads would find none."""
 
 
 class Threads(Struct, frozen=True):
@@ -53,6 +66,46 @@ def threads_for(wanted: int | None) -> Threads:
         return Threads(wanted)
     cores = available_cores()
     return Threads(min(cores, LOOPS_MAX), on_demand=True) if cores > 1 else Threads()
+
+
+def _idle_s() -> float:
+    """The idle time of all cores of this process. Where that is unknown, one counts as idle."""
+    with contextlib.suppress(OSError, ValueError):
+        if (ticks := read_ticks()).total:
+            return (ticks.total - ticks.busy) / os.sysconf("SC_CLK_TCK")
+    return clocks.monotonic_s()
+
+
+class Load:
+    """Measures whether the thread that calls it is busy."""
+
+    def __init__(
+        self,
+        clock: Callable[[], float] = clocks.monotonic_s,
+        cpu_clock: Callable[[], float] = clocks.thread_s,
+        idle_clock: Callable[[], float] = _idle_s,
+    ) -> None:
+        self._idle_clock = idle_clock
+        self._idle_s: float | None = None
+        """The idle clock at the end of the last interval, if that one was busy."""
+        self._clock = clock
+        self._cpu_clock = cpu_clock
+        self._since_s = clock()
+        self._cpu_s = cpu_clock()
+        self._is_high = False
+
+    def is_high(self) -> bool:
+        """Whether the last two intervals between calls were busy, while a core had time."""
+        now = self._clock()
+        seconds = now - self._since_s
+        if seconds >= LOAD_OVER_S:
+            cpu_s = self._cpu_clock()
+            is_busy = cpu_s - self._cpu_s >= BUSY_RATIO * seconds
+            self._since_s, self._cpu_s = now, cpu_s
+            before_s, self._idle_s = self._idle_s, self._idle_clock() if is_busy else None
+            idle_s = 0.0 if before_s is None or self._idle_s is None else self._idle_s - before_s
+            self._is_high = idle_s >= IDLE_CORES * seconds
+        return self._is_high
 
 
 class Calls:
@@ -234,6 +287,7 @@ class PayloadLoops:
     def __init__(self, threads: Threads, buckets: RateBuckets) -> None:
         self._buckets = buckets
         self._count = threads.count
+        self._load = Load()
         self._is_fixed = not threads.on_demand
         self.main = MainLoop(BufferPool(rate_bytes_per_s=buckets.down.rate_bytes_per_s))
         self._threads: list[ThreadLoop] = []
@@ -256,6 +310,13 @@ class PayloadLoops:
     def has_threads(self) -> bool:
         """Whether a new lane may get a thread."""
         return self._count > 0 and not self._buckets.has_limit
+
+    def is_busy(self) -> bool:
+        """Whether threads would relieve the main loop. Once it has some, they take all fast links,
+        so that a run passes through the node in one piece."""
+        return self.has_threads and (
+            self._is_fixed or self.lanes_on_threads > 0 or self._load.is_high()
+        )
 
     @property
     def lanes_on_threads(self) -> int:
