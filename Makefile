@@ -248,7 +248,7 @@ fuzz: $(VENV)/.dev-stamp
 bench: $(VENV)/.dev-stamp
 	@$(BIN)/python -m bench $(BENCH_ARGS)
 
-# strew as the README installs it. The extra only adds libtorrent.
+# strew as the README installs it. The extra only adds libtorrent and py-spy.
 build/figures/venv/.stamp: $(VENV)/.run-stamp hatch_build.py \
 		$(shell find src -name __pycache__ -prune -o -print)
 	@echo "installing strew into $(@D)"

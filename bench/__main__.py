@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench.cases import (
+    ceiling,
     floor,
     head_start,
     in_fleet,
@@ -48,6 +49,7 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "one_to_one": one_to_one.run,
     "relay": relay.run,
     "in_fleet": in_fleet.run,
+    "ceiling": ceiling.run,
     "secured": secured.run,
     "head_start": head_start.run,
     "sources": sources.run,

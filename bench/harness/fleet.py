@@ -130,15 +130,13 @@ class Fleet:
         self._python = python
         self._processes = processes
         self._folder = folder
-        self.serve = self._strew(
-            "serve", "--listen", "127.0.0.1:0", "--data", str(folder / "serve")
-        )
+        self.serve = self.strew("serve", "--listen", "127.0.0.1:0", "--data", str(folder / "serve"))
         event = self.serve.wait_for("listening")
         self.address = Address(event["host"], event["port"])
         self.push_peak_bytes = 0
         self._nodes_made = 0
 
-    def _strew(self, *arguments: str) -> Process:
+    def strew(self, *arguments: str) -> Process:
         environment = {"STREW_FLEET_KEY": KEY.text} | self._plain
         return self._processes.start(
             self._python, "-m", "strew", *arguments, "--json", **environment
@@ -148,7 +146,7 @@ class Fleet:
         """Run `strew push`. Afterwards the origin has the artifact; with `--wait`, all nodes that
         follow the name have it too."""
         words = ("push", str(path), f"{name}:{tag}", "--at", str(self.address), *more)
-        push = self._strew(*words)
+        push = self.strew(*words)
         push.ended(PUSH_WITHIN_S)
         self.push_peak_bytes = push.peak_bytes
         artifact = ArtifactId(push.wait_for("result")["artifact"])
@@ -160,7 +158,7 @@ class Fleet:
         would download the latest version at once."""
         self._nodes_made += 1
         folder = self._folder / f"node-{self._nodes_made}"
-        process = self._strew(
+        process = self.strew(
             *("node", "--listen", "127.0.0.1:0", "--join", str(self.address)),
             *("--follow", f"{name}:*", "--into", str(folder / "into")),
             *("--data", str(folder / "data")),

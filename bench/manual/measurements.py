@@ -80,6 +80,7 @@ MEASUREMENTS = {
     # a round of this case has three samples
     "startup": Measurement("bench startup --rounds 1", ""),
     "in-fleet": Measurement(f"bench in_fleet --size 1G --rounds {ROUNDS}", "--size 64M --rounds 1"),
+    "ceiling": Measurement(f"bench ceiling --size 1G --rounds {ROUNDS}", "--size 64M --rounds 1"),
     "packing": Measurement(
         "bench.networks.packing ENVIRONMENT --change --rsync --nodes 4 --rate 50Mbit "
         f"--rounds {ROUNDS}",

@@ -244,6 +244,7 @@ SECTIONS = {
     "large-copy": Section(_large_copy, ("large-copy",)),
     "packing": Section(_packing, ("packing",)),
     "startup": Section(_medians, ("startup",)),
+    "ceiling": Section(_medians, ("ceiling",)),
     "in-fleet": Section(_in_fleet, ("in-fleet",)),
     "simulation": Section(_simulation, ("in-fleet", "simulated-1000")),
     "zones-simulation": Section(_zones_simulation, ("in-fleet", "simulated-1000-zones")),

@@ -234,14 +234,13 @@ async def test_a_far_link_that_losses_slow_down_gets_lanes_without_threads(threa
 @both_ways
 async def test_idle_lanes_are_closed_and_come_again(pair, direction):
     sender, receiver = pair[::direction]
-    chunks = {}
+    chunks, check = {}, sender.port.lane_policy.check
     for first in (0, 4):
         await add_lanes(sender, receiver, 2)
         chunks |= send(sender, range(first, first + 4))
         await until(lambda count=first + 4: len(sender.owner.sent) == count)
         sender.link.lanes.used_s -= IDLE_S + 1
-        sender.port.lane_policy.check(sender.link)
-        await until(lambda: len(receiver.link.lanes.all) == 1)
+        await until(lambda: check(sender.link) or len(receiver.link.lanes.all) == 1)
     assert receiver.owner.chunks == chunks and not (sender.owner.lost or receiver.owner.lost)
     assert sender.link.sent_bytes == sum(map(len, chunks.values())) < receiver.link.received_bytes
     assert sender.port._loops.lanes_on_threads == receiver.port._loops.lanes_on_threads == 0
@@ -308,7 +307,10 @@ async def test_a_link_does_without_a_lane_whose_thread_does_not_start(threaded, 
     await until(lambda: failed.call_count == 2 and high.is_settled)
     chunks = send(low, range(3))
     await until(lambda: high.owner.chunks == chunks)
-    assert not (low.owner.lost or low.port.lane_policy.ask(low.link, 2, are_fast=True))
+    assert not low.owner.lost
+    low.link.close()
+    await low.dial(high)
+    assert not low.port.lane_policy.ask(low.link, 2, are_fast=True)
 
 
 def test_only_losses_without_a_queue_and_without_bbr_call_for_lanes() -> None:

@@ -61,7 +61,7 @@ IDLE_S = 10.0
 """Lanes that have sent nothing for this long are closed."""
 
 AGAIN_S, AFTER_FAILURE_S = 2 * HANDSHAKE_S, 600.0
-"""The pause before a link asks again if it has not got all lanes, and if a dial has failed."""
+"""The pause before a link asks again if it has not got all lanes, and if one has failed."""
 
 _log = Logger(__name__)
 
@@ -102,6 +102,9 @@ class LanePolicy:
         self._dial = dial
         self._clock = asyncio.get_running_loop().time
         self._links: dict[PeerLink, _Link] = {}
+        self._full_until_s = -math.inf
+        """This node has lacked a thread or a descriptor. A lane that it closes for that may have
+        been given chunks, which costs the link, so the next link must not try again."""
 
     def _state_of(self, link: PeerLink) -> _Link:
         return self._links.get(link) or self._links.setdefault(link, _Link())
@@ -139,7 +142,8 @@ class LanePolicy:
         if (state := self._links.get(link)) is None:
             return
         lanes = link.lanes
-        if self._clock() > lanes.used_s + IDLE_S and not any(x.queued for x in lanes.sending):
+        is_idle = self._clock() > lanes.used_s + IDLE_S
+        if is_idle and not any(x.queued or unacknowledged_bytes(x.socket) for x in lanes.sending):
             for lane in list(lanes.sending):
                 lanes.remove(lane)
         is_slowed = link.is_far and any(is_slowed_by_loss(x.socket) for x in lanes.in_use)
@@ -201,7 +205,7 @@ class LanePolicy:
             for granted in (state.outgoing, state.incoming):
                 count += granted.left(now)
                 threaded += granted.left(now) * granted.has_thread
-        room = NODE_LANES_MAX - count
+        room = NODE_LANES_MAX - count if now >= self._full_until_s else 0
         return min(room, self._threaded_max - threaded) if has_thread else room
 
     @cached_property
@@ -227,6 +231,7 @@ class LanePolicy:
                 sends_long=granted.sends_long,
             )
         except (OSError, RuntimeError) as error:
+            self._full_until_s = self._clock() + AFTER_FAILURE_S
             self.on_failure(link, error)
             return False
         return True
