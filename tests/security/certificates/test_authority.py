@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import datetime
 import os
 import stat
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
@@ -23,6 +25,7 @@ from strew.security.certificates.authority import (
     Authority,
     Issued,
     request_of,
+    signer_in,
 )
 from strew.security.certificates.parsing import certified_by
 from tests.security.certificates.issued import WEEK_S, Issuer, company, utc
@@ -259,3 +262,13 @@ def test_requests_are_made_for_keys_of_a_company_too() -> None:
     assert isinstance(csr.public_key(), ec.EllipticCurvePublicKey)
     with pytest.raises(ConfigurationError, match="PEM"):
         request_of(b"nonsense")
+
+
+def test_an_authority_without_alternative_names_is_read_without_an_empty_extension(monkeypatch):
+    """cryptography refuses to make one from version 51 on."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
+    name = x509.Name.from_rfc4514_string("CN=authority")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now)
+    certificate = builder.sign(key, hashes.SHA256())
+    monkeypatch.setattr(x509.SubjectAlternativeName, "__init__", None)
+    assert signer_in(certificate) is None

@@ -493,7 +493,7 @@ def _root_certificate(
 def signer_in(authority: x509.Certificate) -> anchors.PublicKey | None:
     """The public signing key of the fleet key from which an authority follows; None if it follows
     from no key. So a fleet key counts exactly as long as its authority does."""
-    for uri in names_in(authority).get_values_for_type(x509.UniformResourceIdentifier):
+    for uri in names_in(authority, x509.UniformResourceIdentifier):
         if uri.startswith(SIGNER_URI):
             return anchors.PublicKey(bytes.fromhex(uri.removeprefix(SIGNER_URI)))
     return None

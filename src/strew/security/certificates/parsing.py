@@ -46,8 +46,7 @@ _USE = regex(USE_URI + r"([0-9]{1,9})")
 
 def certified_by(certificate: x509.Certificate) -> Certified:
     """The identity in a certificate. Raises DeniedError if it has none, or several."""
-    names = names_in(certificate)
-    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    uris = names_in(certificate, x509.UniformResourceIdentifier)
     reads = tuple(unquote(uri.removeprefix(READ_URI)) for uri in uris if uri.startswith(READ_URI))
     named = [uri for uri in uris if uri.startswith((NODE_URI, USER_URI))]
     if len(named) > 1:
@@ -71,7 +70,7 @@ def certified_by(certificate: x509.Certificate) -> Certified:
             EPHEMERAL_URI in uris,
             use,
             publishes=PUBLISH_URI in uris,
-            is_issuer=TRACKER_HOST in names.get_values_for_type(x509.DNSName),
+            is_issuer=TRACKER_HOST in names_in(certificate, x509.DNSName),
         )
     if not list(certificate.subject):
         raise DeniedError(
@@ -112,11 +111,14 @@ def _enrolment_in(uris: list[str]) -> Enrolment | None:
     return None
 
 
-def names_in(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
-    """The subject alternative names of a certificate. Raises DeniedError if they are malformed."""
+def names_in(
+    certificate: x509.Certificate, kind: type[x509.UniformResourceIdentifier | x509.DNSName]
+) -> list[str]:
+    """The subject alternative names of one kind. Raises DeniedError if they are malformed."""
     try:
-        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return names.get_values_for_type(kind)
     except x509.ExtensionNotFound:
-        return x509.SubjectAlternativeName([])
+        return []
     except UNREADABLE as error:  # duplicated or malformed extension
         raise DeniedError(f"the names in the certificate cannot be read: {error}") from None
