@@ -79,7 +79,8 @@ def _command_threads_s(fleet: Fleet, source: Path) -> list[float]:
     """Push a file to all nodes. Returns the time of each thread of the command, the main one
     first."""
     words = (str(source), f"app:{source.name}", "--at", str(fleet.address))
-    push, seen = fleet.strew("push", *words, "--wait", "--expect", str(NODES)), {}
+    push = fleet.strew("push", *words, "--wait", "--expect", str(NODES))
+    seen: dict[int, float] = {}
     while not os.waitid(os.P_PID, push.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
         seen |= _threads_s(push)
         time.sleep(0.02)

@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 from bench.harness.fleet import tls_of
 from strew.content.bitfield import Bitfield, bits_of, indexes_of
@@ -56,6 +57,8 @@ OFFER_EVERY_RUNS = 32
 
 FRAME_BYTES_MAX = CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX + 2 * TAG_BYTES
 DROPPED = bytearray(FRAME_BYTES_MAX)
+
+_W = TypeVar("_W", bound=Wire)
 
 
 def connect(port: int) -> socket.socket:
@@ -229,7 +232,7 @@ class Neighbour:
 
         threading.Thread(target=drop, daemon=True).start()
 
-    def wait_for(self, kind: type[Wire]) -> Wire:
+    def wait_for(self, kind: type[_W]) -> _W:
         """Skip the node's messages up to one of this kind."""
         while not isinstance(message := self._messages.get(), kind):
             pass

@@ -235,7 +235,9 @@ async def two_linked(
     return low, high
 
 
-async def add_lanes(sender: Station, receiver: Station, count: int, *, are_fast=True) -> None:
+async def add_lanes(
+    sender: Station, receiver: Station, count: int, *, are_fast: bool = True
+) -> None:
     """Give a link further lanes in one direction."""
     assert sender.port.lane_policy.ask(sender.link, count, are_fast=are_fast)
     await until(

@@ -43,6 +43,7 @@ OTHER_PYTHONS = {
         "tests/agent/links/test_on_threads.py",
         "tests/agent/links/test_storing.py",
         "tests/conformance/test_chunk_store.py",
+        "tests/net/links/test_lanes.py",
         "tests/net/links/test_peer.py",
         "tests/net/payload/test_payload_loops.py",
     ),

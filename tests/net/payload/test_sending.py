@@ -261,8 +261,11 @@ async def test_a_peer_that_is_gone_is_told_once(secret: bytes | None) -> None:
     for index in range(4):
         line.put(index, StoredChunk(noise(1 << 20)))
     await until(lambda: line.lost)
+    line.put(4, StoredChunk(noise(10)))  # the main loop does not know yet
+    line.sender.wake()
+    await loop_turns()
     line.close()
-    assert "sending failed" in line.lost[0]
+    assert len(line.lost) == 1 and "sending failed" in line.lost[0]
 
 
 async def test_after_close_nothing_is_reported_and_files_are_shut(secret: bytes | None) -> None:

@@ -54,6 +54,8 @@ class SecuredChunkSender(ChunkSender):
 
     def send_at_once(self, header: ChunkHeader, data: memoryview) -> None:
         """Send from memory what `may_send_at_once` has allowed."""
+        if self._has_failed:
+            return
         self._prepare_for(header)
         self._bucket.take(len(data))
         self.payload_bytes += len(data)
@@ -63,7 +65,7 @@ class SecuredChunkSender(ChunkSender):
             )
             self._await_leaving(header)
         except OSError as error:
-            self._lost(f"sending failed: {error.strerror}")
+            self._fail(error)
         else:
             if not self._encrypted and self._has_left():
                 self._leaving = None

@@ -131,7 +131,7 @@ class ChunkSender:
         self._writing = False
         self._pumping = False
         self._timer: asyncio.TimerHandle | None = None
-        self._closed = False
+        self._closed = self._has_failed = False
         self.payload_bytes = 0
 
     def put(self, outgoing: Outgoing) -> None:
@@ -219,7 +219,7 @@ class ChunkSender:
     def _pump(self) -> None:
         """Send until the socket is full, the rate limit is reached, or the iteration's share is
         sent."""
-        if self._pumping or self._closed:
+        if self._pumping or self._closed or self._has_failed:
             return
         self._timer = None
         self._pumping = True
@@ -228,9 +228,16 @@ class ChunkSender:
         except BlockingIOError:
             self._want_writable(True)
         except OSError as error:
-            self._lost(f"sending failed: {error.strerror}")
+            self._fail(error)
         finally:
             self._pumping = False
+
+    def _fail(self, error: OSError) -> None:
+        """Send nothing more: a frame is cut off. On a thread, chunks may come until the main loop
+        has heard of it."""
+        self._has_failed = True
+        self._watch(False)
+        self._lost(f"sending failed: {error.strerror}")
 
     def _pump_turn(self) -> None:
         turn_bytes = 0
