@@ -2,7 +2,8 @@
 
 A real push goes to four nodes, and each process has eight payload threads. No process can be faster
 than its busiest thread, or than the time for which it holds the interpreter's lock. py-spy samples
-that lock, so the case needs root. A thread that waits for a core with the lock counts too.
+that lock. All processes have a real-time priority, so that no thread is interrupted while it holds
+the lock, which would count too. Both need root.
 """
 
 import filecmp
@@ -11,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.harness.figures import GIB, MIB, Figure
@@ -21,26 +22,42 @@ from bench.harness.scratch import Bench, write_noise
 
 CASE = "ceiling"
 
-NODES, THREADS, SAMPLES_PER_S = 4, 8, 200
+NODES, THREADS, SAMPLES_PER_S = 4, 8, 100
 
-COMMAND, TRACKER, NODE = ROLES = ("the command", "the tracker", "the busiest node")
+PROFILER = Path(sys.executable).with_name("py-spy")
+
+COMMAND, TRACKER, NODE = ("the command", "the tracker", "the busiest node")
 THREAD, LOCK, RATE = "busiest thread", "under the lock", "calculated rate"
 
 
 def run(bench: Bench) -> Iterator[Figure]:
+    if os.geteuid() or not PROFILER.exists():
+        bench.say(f"{CASE}: left out, as it needs root and the tools of 'make lab'")
+        return
     rounds = []
     with bench.scratch((NODES + 2) * bench.size_bytes) as folder:
         write_noise(folder / "small", 3 * MIB)
         write_noise(folder / "large", bench.size_bytes)
         for number in range(bench.rounds):
             bench.say(f"{CASE}: round {number + 1} of {bench.rounds}")
-            rounds.append(_push(folder, number))
+            with _uninterrupted():
+                rounds.append(_push(folder, number))
     per_gib = GIB / bench.size_bytes
     for what in rounds[0]:
         samples = tuple(per_gib * found[what] for found in rounds)
         yield Figure(case=CASE, what=what, unit="CPU s/GiB", samples=samples)
     rates = tuple(8e-9 * bench.size_bytes / max(found.values()) for found in rounds)
     yield Figure(case=CASE, what=RATE, unit="Gbit/s", samples=rates)
+
+
+@contextmanager
+def _uninterrupted() -> Iterator[None]:
+    """Let this thread, and the processes that it starts, keep a core until they wait."""
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    try:
+        yield
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
 
 
 def _push(folder: Path, number: int) -> dict[str, float]:
@@ -103,7 +120,8 @@ class _Lock:
     def __init__(self, processes: Processes, process: Process, folder: Path) -> None:
         self._stacks = folder / f"stacks-{process.pid}"
         self._sampler = processes.start(
-            *(str(Path(sys.executable).with_name("py-spy")), "record", "--gil", "--nonblocking"),
+            *("chrt", "--fifo", "2"),
+            *(str(PROFILER), "record", "--gil", "--nonblocking"),
             *("--rate", str(SAMPLES_PER_S), "--format", "raw", "--output", str(self._stacks)),
             *("--pid", str(process.pid)),
         )
