@@ -223,7 +223,6 @@ async def test_a_far_link_that_losses_slow_down_gets_lanes_without_threads(threa
     low, high = threaded
     monkeypatch.setattr(lane_policy, "is_slowed_by_loss", lambda sock: True)
     low.link.is_far = True
-    low.port.lane_policy.on_sent(low.link)
     for _ in range(SLOWED_CHECKS):
         low.port.lane_policy.check(low.link)
     await until(lambda: len(low.link.lanes.all) == len(high.link.lanes.all) == 1 + LANES_MAX)

@@ -79,7 +79,7 @@ class _Granted(Struct):
 
 
 class _Link:
-    """What the policy knows of a link that has sent chunks, or was asked for lanes."""
+    """What the policy knows of a link that is far, has sent chunks, or was asked for lanes."""
 
     def __init__(self) -> None:
         self.looked = (-math.inf, 0)
@@ -139,9 +139,9 @@ class LanePolicy:
     def check(self, link: PeerLink) -> None:
         """Close idle lanes, and ask for lanes on a far link that lost packets keep slowing down. To
         be called each second for each link."""
-        if (state := self._links.get(link)) is None:
+        if not (link.is_far or link in self._links):  # a first chunk may take long there
             return
-        lanes = link.lanes
+        state, lanes = self._state_of(link), link.lanes
         is_idle = self._clock() > lanes.used_s + IDLE_S
         if is_idle and not any(x.queued or unacknowledged_bytes(x.socket) for x in lanes.sending):
             for lane in list(lanes.sending):
