@@ -126,7 +126,8 @@ def test_a_package_gets_its_share_of_each_stage():
     assert shares("tests/store") == {"tests": ["tests/store"]}
     assert shares("tests/cluster") == {"tests that run alone": ["tests/cluster"]}
     assert shares("tests/security/trust")["oldest libraries"] == ["tests/security/trust"]
-    assert shares("tests/net/links")["free-threaded Python"] == ["tests/net/links/test_peer.py"]
+    threaded = ["tests/net/links/test_lanes.py", "tests/net/links/test_peer.py"]
+    assert shares("tests/net/links")["free-threaded Python"] == threaded
     assert "seeds 700-749 of tests.fleets" in shares("tests/fleets").keys() & shares("tests").keys()
     assert shares("tests")["tests that run alone"] == list(ALONE)
 

@@ -12,6 +12,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Final, Never
 
@@ -80,8 +81,7 @@ class Joining:
         other hosts."""
         reach = partial(self._reach, fetches=fetches)
         async with joined(ticket, settings, port, reach) as (fleet, manifest):
-            escort = partial(self._escort, manifest.id)
-            yield msgspec.structs.replace(fleet, escort=escort), manifest
+            yield replace(fleet, escort=partial(self._escort, manifest.id)), manifest
 
     async def settled(self) -> None:
         """Wait until the sender has been told whether this host reaches others."""

@@ -14,11 +14,12 @@ import secrets
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from msgspec import Struct, structs
+from msgspec import structs
 
 from strew.agent.process import Process
 from strew.agent.roles.receiver import open_receiver
@@ -78,7 +79,8 @@ class Contact(NamedTuple):
     is_tunnel: bool = False
 
 
-class TicketFleet(Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class TicketFleet:
     """What this machine needs to run a node in the fleet of a ticket."""
 
     keyring: Keyring

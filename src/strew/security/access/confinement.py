@@ -5,9 +5,8 @@ the node asks here, and whatever is not listed is refused, also a route that is 
 a node has no part in the hash table: gossip tells it who has the artifact.
 """
 
+from dataclasses import dataclass
 from typing import Final
-
-from msgspec import Struct
 
 from strew.content.digest import ArtifactId
 from strew.errors import DeniedError
@@ -19,7 +18,8 @@ OPERATIONS: Final = frozenset(("healthz", "readyz", "node", "gossip", "manifest"
 The last two are for those who fetch some of the files. Only the sharer has the route `swarm`."""
 
 
-class Confinement(Struct):
+@dataclass(slots=True)
+class Confinement:
     """Confines a node to an artifact and its name, `reference`.
 
     While `artifact` is None it allows everything: the sharer publishes before there is a ticket,
