@@ -3,7 +3,7 @@ now, or as it is. A run is divided where its chunks have records.
 
 The first machine with a slow link makes a record, usually the publisher or the origin. All others
 pass that on. A chunk whose record is being made holds back the later chunks of its swarm and link,
-because peers expect chunks in the order of their requests.
+so that chunks leave in the order of their requests.
 """
 
 from __future__ import annotations
