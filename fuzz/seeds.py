@@ -22,6 +22,7 @@ from strew.api.formats.values import (
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
 from strew.content.digest import ArtifactId, digest_of
+from strew.content.growing import Batch, Cut
 from strew.content.listing import Entry, Owner, pack
 from strew.content.manifest import Manifest
 from strew.discovery.announce import protocol as announces
@@ -79,6 +80,16 @@ HELD = gossip.Held(NODE, SWARM, 1, 2, b"12345678", 3)
 SUMS = tuple(range(gossip.BUCKETS))
 BASE = b"".join(b"line %d of the version before\n" % number for number in range(40))
 """The content that patches refer to."""
+
+
+GROWING = Entry("file", "file", 0o644, 300_000)
+
+
+def batches() -> list[bytes]:
+    """The batches of the three chunks of `GROWING`, without a valid signature."""
+    cuts = Cut(50_000, bytes(32)), Cut(50_000, bytes(range(32)))
+    found = Batch(1, 100_000, (cuts, cuts)), Batch(0, 0, (cuts,))
+    return [msgspec.msgpack.encode([bytes(96) + msgspec.msgpack.encode(each) for each in found])]
 
 
 def board() -> BoardView:
@@ -380,6 +391,7 @@ def seeds() -> dict[str, list[bytes]]:
         "bitfield": [b"\0\0\x09" + Bitfield(9, 0b101).to_wire(), b"\0\x20\0" + b"\x01"],
         "certificate": [certificate],
         "certificate-request": [request, SIGNING.pem],
+        "batches": batches(),
         "chunk-header": [codec.pack_chunk_header(header), codec.pack_chunk_header(packed)],
         "data-file": [
             b'{"form":1,"trusted":[{"key":"%s","pattern":"app:*"}],"revoked":["%s"]}'
@@ -436,7 +448,7 @@ def seeds() -> dict[str, list[bytes]]:
         "request": [
             msgspec.json.encode(body)
             for body in (
-                CheckRequest(300, "app.bin", (SIGNING.public.id,)),
+                CheckRequest((SIGNING.public.id,), (bytes(32),)),
                 PublishRequest(ARTIFACT, record=signed(PUBLICATION, (SIGNING,), 2e9)),
                 FetchRequest(ARTIFACT, (("10.0.0.2", 7301),)),
                 TokenRequest("publish", scope="app:*"),

@@ -41,6 +41,7 @@ from strew.content import listing, paths
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
 from strew.content.digest import artifact_id_of
+from strew.content.growing import batch_in
 from strew.content.manifest import MAGIC_2, Manifest
 from strew.content.name_patterns import parse_pattern
 from strew.content.reference import Name, parse_address, parse_name, parse_reference
@@ -81,6 +82,7 @@ from strew.security.vault import TOKENS_FILE, Vault
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
+from strew.store.chunks.batches import ReaderKey, accept_batches
 from strew.store.target import hidden
 from strew.store.target.mark import Mark
 from strew.telemetry import protocol as telemetries
@@ -106,6 +108,8 @@ NONCE = b"n" * 32
 
 MEMBER = member_key(KEY).public
 KEYRING = Keyring(Authority.of_key(KEY).in_memory(Certified(NODE)))
+
+READER = ReaderKey()
 
 _PUBLICATION = msgspec.json.Decoder(Publication)
 _PUBLICATIONS = msgspec.json.Decoder(list[Publication])
@@ -147,9 +151,23 @@ def chunk_header(data: bytes) -> None:
     raw = data[: codec.CHUNK_HEADER_BYTES].ljust(codec.CHUNK_HEADER_BYTES, b"\0")
     with contextlib.suppress(ProtocolError):
         header = codec.unpack_chunk_header(raw)
-        assert 0 <= header.slice_bytes <= codec.CHUNK_BYTES_MAX
-        assert header.offset + header.slice_bytes <= header.total <= codec.CHUNK_BYTES_MAX
+        assert header.slice_bytes >= 0
+        assert header.offset + header.slice_bytes <= header.total <= codec.TOTAL_BYTES_MAX
         assert codec.unpack_chunk_header(codec.pack_chunk_header(header)) == header
+
+
+def batches(data: bytes) -> None:
+    """The payload of a frame of batches, and the same batches as if their reader signed them."""
+    found = Manifest.provisional(seeds.GROWING, (), READER.public)
+    with contextlib.suppress(ProtocolError):
+        for signed in codec.decode_batches(memoryview(data)):
+            with contextlib.suppress(ProtocolError):
+                assert not accept_batches(found, [signed], ())
+            with contextlib.suppress(ProtocolError, msgspec.DecodeError):
+                accept_batches(found, [READER.sign(found, batch_in(signed))], ())
+    assert min(found.lengths) > 0 and sum(found.lengths) == found.size_bytes
+    for index, length_bytes in enumerate(found.lengths):
+        assert sum(cut.length_bytes for cut in found.cuts(index)) in (0, length_bytes)
 
 
 def packed_chunk(data: bytes) -> None:
@@ -258,7 +276,7 @@ def manifest(data: bytes) -> None:
                 assert os.path.commonpath(["/root", inside]) == "/root"
         for index in range(min(found.chunk_count, 64)):
             assert sum(s.length_bytes for s in found.spans(index)) == found.length(index)
-            assert len(found.digest(index)) == 32
+            assert found.is_provisional or len(found.digest(index)) == 32
 
 
 def entries(data: bytes) -> None:
@@ -563,6 +581,7 @@ TARGETS: dict[str, Target] = {
         certificate,
         certificate_request,
         chunk_header,
+        batches,
         data_file,
         datagram,
         entries,

@@ -74,7 +74,7 @@ def runs_of(manifest: Manifest, tree: int) -> list[range]:
     runs: list[range] = []
     for index in indexes_of(every ^ first if tree else first):
         follows = runs and runs[-1].stop == index and len(runs[-1]) < RUN_CHUNKS_MAX
-        if follows and manifest.wire_bytes(runs[-1]) + manifest.lengths[index] / 2 <= run_bytes:
+        if follows and manifest.run_bytes(runs[-1]) + manifest.lengths[index] / 2 <= run_bytes:
             runs[-1] = range(runs[-1].start, index + 1)
         else:
             runs.append(range(index, index + 1))
@@ -92,7 +92,7 @@ class Frames:
         """Send runs, one after the other. A slice has whole chunks if they fit, as a node's has."""
         swarm, most = swarm_key_of(manifest.id), self.slice_bytes_max
         for run in runs:
-            total, start, offset = manifest.wire_bytes(run), manifest.offset(run.start), 0
+            total, start, offset = manifest.run_bytes(run), manifest.offset(run.start), 0
             header = ChunkHeader(TYPE_CHUNK, swarm, run.start, 0, total, Role.STREAMED, 0)
             while offset < total:
                 sizes = (manifest.offset(index + 1) - start - offset for index in run)

@@ -116,7 +116,7 @@ class View:
     async def gets(self, machine: Machine, *, origin: bool = False) -> None:
         artifact = self.artifact
         have = Bitfield.full(artifact.chunk_count)
-        await self.does(machine, Opened(artifact.id, artifact.wire_lengths(), have, origin))
+        await self.does(machine, Opened(artifact.id, artifact.lengths, have, origin))
 
     async def rows(self) -> dict[str, SwarmNode]:
         return {node.id: node for node in (await self.observer.swarm(self.artifact.id)).nodes}

@@ -30,7 +30,7 @@ from tests.fleets.traits import draw_scenario_with_traits
 from tests.fleets.week import live_a_week, week_scenario
 
 MINIMUMS = {
-    "a chunk arrives in a head start": 180,
+    "a chunk arrives during the reading": 180,
     "a chunk is borrowed": 130,
     "a chunk is received once": 4000,
     "a command outlasts an outage": 24,

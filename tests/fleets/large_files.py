@@ -1,17 +1,17 @@
-"""Lets small files take the ways of large ones: the head start of a push, and borrowing at an
-origin. The usual checkers judge the outcome."""
+"""Lets small files take the ways of large ones: a push that sends while it reads, and borrowing
+at an origin. The usual checkers judge the outcome."""
 
 import time
 from typing import Any
 
-from strew.client.push import head_start, notice, sources
+from strew.client.push import growth, notice
 from strew.store import disk
 from strew.store.chunks.copy import LocalCopy
 from strew.store.reuse import borrowing
 from tests.fleets.fleet import JudgedFleet
 
 HASHING_S = 0.8
-"""Computing takes no virtual time, so a head start would end before it began."""
+"""Computing takes no virtual time, so a reading would end before a chunk has left."""
 
 COPY_AFTER_S = 8.0
 
@@ -24,16 +24,17 @@ def scale_thresholds(fleet: JudgedFleet) -> None:
         LocalCopy.borrow,
     )
 
-    def read_slowly(source: Any, *rest: Any) -> Any:
+    def read_slowly(source: Any, *rest: Any, **keywords: Any) -> Any:
+        manifest = read_manifest(source, *rest, **keywords)
         if source.size_bytes >= large_bytes:
             time.sleep(HASHING_S)
-        return read_manifest(source, *rest)
+        return manifest
 
     def counted(*arguments: Any) -> bool:
         fleet.judged("a chunk is borrowed", is_borrowed := borrow(*arguments))
         return is_borrowed
 
-    sources.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
-    head_start.SHARED_CORES_MIN = 0
+    growth.LARGE_BYTES = notice.LARGE_BYTES = borrowing.BORROWED_BYTES_MIN = large_bytes
+    growth.SLOW_BYTES, growth.FILE_BYTES_MIN, growth.HOLD_S = large_bytes, 0, 0.0
     borrowing.COPY_AFTER_S = COPY_AFTER_S
     disk.read_manifest, LocalCopy.borrow = read_slowly, counted

@@ -116,6 +116,8 @@ def header(index: int, total: int, role: int = 0) -> ChunkHeader:
 
 
 class Owner:
+    batches = b""
+
     """Records the events of links; chunks are put together from their slices."""
 
     def __init__(self) -> None:
@@ -142,6 +144,9 @@ class Owner:
 
     def on_message(self, link: PeerLink, message: Wire) -> None:
         self.messages.append((link.peer, message))
+
+    def batches_for(self, header: ChunkHeader) -> bytes:
+        return self.batches
 
     def chunk_begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool:
         self.begun.append(header)

@@ -15,6 +15,8 @@ from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
     SLICE_BYTES_MAX,
+    TOTAL_BYTES_MAX,
+    TYPE_BATCHES,
     TYPE_BREAK,
     TYPE_CHUNK,
     ChunkHeader,
@@ -317,14 +319,16 @@ def header(**fields: int) -> bytes:
         header(offset=1),
         header(offset=0xFFFFFFFF),
         header(total=999),
-        header(total=CHUNK_BYTES_MAX + 1),
+        header(total=TOTAL_BYTES_MAX + 1),
+        header(kind=TYPE_BATCHES, slice_bytes=10),
+        header(kind=TYPE_BATCHES, total=2 << 20, slice_bytes=2 << 20),
         header(total=CHUNK_BYTES_MAX, slice_bytes=CHUNK_BYTES_MAX + 1),
         header(kind=TYPE_BREAK, slice_bytes=10),
         b"\x00\x00\x00\x00" + header()[4:],
         b"\x00\x00\x00\x17" + header()[4:],
         b"\xff\xff\xff\xff" + header()[4:],
     ],
-    ids=range(14),
+    ids=range(16),
 )
 def test_an_inconsistent_chunk_header_is_refused(data: bytes) -> None:
     with pytest.raises(ProtocolError):

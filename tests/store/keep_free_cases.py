@@ -14,7 +14,7 @@ from strew.client.machine.temp_folder import spool
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import NoRoomError
-from strew.store.chunks.seals import Sealer
+from strew.store.chunks.batches import ReaderKey
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import free_bytes_at
@@ -155,11 +155,11 @@ def test_the_next_process_counts_only_what_is_missing(
 
 
 def test_a_converted_download_does_not_count_twice(disk: Disk, store: DiskStore) -> None:
-    sealer, content = Sealer(), noise(3 * MIB)
-    early = Manifest.provisional(Entry("file", "file", 0o644, len(content)), (), sealer.key)
+    key, content = ReaderKey(), noise(3 * MIB)
+    early = Manifest.provisional(Entry("file", "file", 0o644, len(content)), (), key.public)
     disk.leave(KEPT + 4 * MIB)
     store.begin(early, None)
-    intake = store.open_intake(early.id, sealer)
+    intake = store.open_intake(early.id, key)
     intake.write(content)
     final = intake.finish()
     store.begin(final, None, provisional=early.id)

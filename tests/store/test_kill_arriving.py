@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store.chunks.seals import Sealer
+from strew.store.chunks.batches import ReaderKey
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from tests.store.kills import CALLS
@@ -54,12 +54,12 @@ def arrive(folder: Path, origin: MemoryStore, new: Manifest, target: Path | None
     store = DiskStore(folder)
     provisional = None
     if how != "borrowed":
-        sealer = Sealer()
+        key = ReaderKey()
         early = Manifest.provisional(
-            new.root if new.is_tree else new.entries[0], new.entries, sealer.key
+            new.root if new.is_tree else new.entries[0], new.entries, key.public
         )
         store.begin(early, target, cached=how == "cached")
-        intake = store.open_intake(provisional := early.id, sealer)
+        intake = store.open_intake(provisional := early.id, key)
         for index in range(new.chunk_count):
             intake.write(origin.read(new.id, index))
     store.begin(new, target, provisional=provisional, cached=how == "cached")

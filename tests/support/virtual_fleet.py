@@ -65,7 +65,7 @@ class Shape:
     disk_call_s: float = 0.0002
     """Slow links and disks give faults the time to hit a transfer or an installation."""
     large_bytes: int = 0
-    """From this size on, a file gets a head start and may borrow. 0: the shipped sizes hold."""
+    """From this size on, a file is sent while it is read, and may borrow. 0: as shipped."""
     settings: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Further settings of each machine, also of one that joins later. They replace the fleet's
     `layout`, `follow`, `label` and `run`; an empty list leaves a setting out."""

@@ -212,7 +212,7 @@ class OriginProcess(MeteredProcess):
             self.sampler,
             Notices(self.artifacts, self.names, self.trusting, followers_of),
             self._storage.installer,
-            self._network.links.priorities,
+            self.priorities,
             self.repairs,
             self.retention,
         )

@@ -88,7 +88,7 @@ class Process:
         self.packs, self.rates, self.fallbacks = network.packs, network.rates, network.fallbacks
         self.trackers, self.gossiping = network.trackers, network.gossiping
         self.sampler, self.link_manifests = network.links.sampler, network.links.link_manifests
-        self.keeper = network.keeper
+        self.keeper, self.priorities = network.keeper, network.links.priorities
         self.feeds = Feeds(self.driver, self.store, self.swarms, self.artifacts)
         self.tracing = tracing_of(self.settings, core.peer)
         self._reporter = TelemetryReporter(self.sampler, self.trackers)
@@ -258,7 +258,7 @@ class Process:
             Dial: network.reach.dial,
             SendAnnounce: self.trackers.announce,
         }
-        node.slots.background = network.links.priorities.background
+        node.slots.background = self.priorities.background
         node.is_confined = network.links.are_confined
         self.driver.drive(node, handlers)
         pace = LoopTurns()

@@ -1,25 +1,24 @@
 """Shares a file, a folder or what is at an address: the first node of a ticket's fleet.
 
-The source is published at that node as `strew push` does it. A path is served from where it is, and
-is only read.
+A path is served from where it is, and is only read. An address is published at that node as
+`strew push` does it.
 """
 
 import asyncio
 import secrets
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, Never
+from typing import Final, NamedTuple, Never
 from urllib.parse import urlsplit
 
 from msgspec import structs
 
 from strew.agent.process import Process
 from strew.agent.roles.sharer import open_sharer
-from strew.api.client.client import NodeClient
 from strew.api.formats.values import PriorityRequest
 from strew.client.deadlines import Deadline
 from strew.client.machine.data_folders import from_this_machine
@@ -31,12 +30,12 @@ from strew.client.push.last_push import LastPush, last_push, subject_of_share
 from strew.client.push.local_input import (
     ingested,
     require_unchanged,
+    source_store,
     spool_input,
     without_own_folders,
 )
-from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push, is_path
-from strew.client.push.tracker_steps import Deliver, Delivered, Pushing
+from strew.client.push.tracker_steps import Deliver, Pushing
 from strew.client.share_request import Share
 from strew.client.source_addresses import check_scheme, is_address
 from strew.client.tickets.fleet import (
@@ -100,17 +99,34 @@ class Shared:
             await asyncio.sleep(LOOK_EVERY_S)
 
 
+class Sharer(NamedTuple):
+    """The node of a ticket's fleet before it has its artifact."""
+
+    process: Process
+    ticket_for: Callable[[Manifest], Ticket]
+    """Confines the node to an artifact, and returns the ticket for that."""
+
+    @property
+    def address(self) -> Address:
+        """Where this machine reaches the node."""
+        return own_address(self.process)
+
+
+Reading = Callable[[Sharer], Awaitable[SourceInUse]]
+"""Waits until the caller has read its path, which it may send meanwhile."""
+
+
 @asynccontextmanager
 async def shared(
     request: Share,
     own: Settings,
     out: Listener,
-    read: SourceInUse | None = None,
+    reading: Reading | None = None,
     within_s: float | None = None,
 ) -> AsyncIterator[Shared]:
     """Share the source while the context is open. Raises what a push of that source raises, and
-    UnavailableError if the port cannot be used. `read` is a path that the caller has read. If
-    the caller has a deadline `within_s`, a source that is away is waited for."""
+    UnavailableError if the port cannot be used. If the caller has a deadline `within_s`, a source
+    that is away is waited for."""
     key = FleetKey(secrets.token_bytes(SECRET_BYTES))
     source = request.push.source if isinstance(request.push.source, str) else ""
     check_scheme(source)
@@ -120,14 +136,20 @@ async def shared(
         hosts = hosts_of(listen)
         settings = fleet_settings(own, key, folder, listen, encrypts=request.encrypts)
         fleet = TicketFleet(ticket_keyring(key, is_sharer=True), settings, Confinement(str(NAME)))
+
+        def ticket_for(process: Process, manifest: Manifest) -> Ticket:
+            fleet.confinement.artifact = manifest.id
+            if manifest.is_provisional:
+                fleet.confinement.provisional = manifest.id
+            return Ticket(key, manifest.id, hosts, process.address[1], request.encrypts)
+
         if is_address(source):
             serving = _serving_address(source, request.push, fleet, folder, out, within_s)
         else:
-            serving = _serving_files(request, own, fleet, folder, out, read)
+            serving = _serving_files(request, own, fleet, folder, out, reading, ticket_for)
         async with serving as (process, artifact, last):
-            fleet.confinement.artifact = artifact
-            ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
-            yield Shared(ticket, await in_thread(process.store.manifest, artifact), process, last)
+            manifest = await in_thread(process.store.manifest, artifact)
+            yield Shared(ticket_for(process, manifest), manifest, process, last)
 
 
 @asynccontextmanager
@@ -137,27 +159,30 @@ async def _serving_files(
     fleet: TicketFleet,
     folder: Path,
     out: Listener,
-    read: SourceInUse | None,
+    reading: Reading | None,
+    ticket_for: Callable[[Process, Manifest], Ticket],
 ) -> AsyncIterator[tuple[Process, ArtifactId, LastPush | None]]:
     """Run the sharer's node on files of this machine, and publish them there."""
     push, path = request.push, await _local_path(request, own, folder, out)
     kept = await in_thread(without_own_folders, push.kept, own)
-    async with ingested(path, folder / "store", out, kept, read) as local:
-        manifest = local.manifest
-        local.store.pin(manifest.id)  # this process is the origin
-        async with open_sharer(
-            fleet.settings, local.store, fleet.keyring, fleet.confinement
-        ) as process:
-            process.artifacts.hold(manifest.id)  # it has no name yet
-            async with last_push(own, subject_of_share(manifest), local, push, kept, out) as last:
-                last.attach(process.packs)
-                deliver = partial(_already_stored, manifest)
-                yield process, await _publish(deliver, process, out), last
-
-
-async def _already_stored(manifest: Manifest, node: NodeClient, notice: UploadNotice) -> Delivered:
-    """Deliver an artifact that is in the node's own store, which takes no upload."""
-    return Delivered(manifest.id, manifest.raw, 0)
+    async with (
+        source_store(folder / "store") as store,
+        open_sharer(fleet.settings, store, fleet.keyring, fleet.confinement) as process,
+    ):
+        read = await reading(Sharer(process, partial(ticket_for, process))) if reading else None
+        async with (
+            ingested(path, store, out, kept, read) as local,
+            last_push(own, subject_of_share(local.manifest), local, push, kept, out) as last,
+        ):
+            manifest = local.manifest
+            store.pin(manifest.id)  # this process is the origin
+            last.attach(process.packs)
+            ticket_for(process, manifest)  # else the node would refuse its own name
+            process.artifacts.hold(manifest.id)
+            await process.priorities.set(manifest.id, is_background=False, pack=own.pack)
+            process.artifacts.serve(manifest, origin=True)
+            process.publisher.give_name(str(NAME), manifest)
+            yield process, manifest.id, last
 
 
 @asynccontextmanager

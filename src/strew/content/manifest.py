@@ -13,8 +13,7 @@ about a file than its mode. Format 2 has everything that Linux has, and reads it
 
 A provisional manifest describes content that is still being read from its source. Its version is
 0x80 plus the format, the public key of the reader follows, and the map has no lengths and digests:
-all chunks but the last are as long as the average of its parameters. Each is sent with a seal
-(strew.store.chunks.seals). It cannot be published or installed.
+its table of chunks grows in memory (strew.content.growing). It cannot be published or installed.
 
 Memory: the raw bytes are kept once and digests are read out of them; beside them stand 12 bytes a
 chunk (lengths and offsets) and, in format 1, 8 bytes a file and the entries.
@@ -32,7 +31,8 @@ import msgspec
 
 from strew.content import listing, paths
 from strew.content.chunker import ChunkerParams, params_for
-from strew.content.digest import DIGEST_BYTES, ArtifactId, Digest, artifact_id_of
+from strew.content.digest import DIGEST_BYTES, ArtifactId, Digest, artifact_id_of, digest_of
+from strew.content.growing import KEY_BYTES, Cut, GrowingTable, estimated_lengths
 from strew.content.listing import Block, BlockListing, Entry, EntryRules, Span
 from strew.errors import IntegrityError, UsageError
 
@@ -44,8 +44,7 @@ Format = Literal[1, 2]
 
 _PROVISIONAL = 0x80
 
-READER_KEY_BYTES = 32
-SEAL_BYTES = 96
+READER_KEY_BYTES = KEY_BYTES
 
 FOLDER_MODE = 0o755
 """The mode of folders that a source does not list."""
@@ -121,7 +120,8 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 
 class Manifest:
-    """A parsed manifest; immutable. Made by `build` (publisher) or `parse` (everybody else)."""
+    """A parsed manifest, made by `build` (publisher) or `parse` (everybody else). It is immutable,
+    except for the chunks of a provisional one."""
 
     __slots__ = (
         "__weakref__",
@@ -131,6 +131,7 @@ class Manifest:
         "chunk_count",
         "entries",
         "format",
+        "growing",
         "id",
         "is_tree",
         "lengths",
@@ -159,6 +160,8 @@ class Manifest:
     lengths: "array[int]"
     reader_key: bytes
     """Public key of the first reader of a provisional artifact; empty for all others."""
+    growing: GrowingTable | None
+    """What is known of the chunks of a provisional artifact. Each parsed object has its own."""
 
     def __init__(self, raw: bytes, body: _Body1 | _Body2, lengths: "array[int]") -> None:
         """Internal: `build` and `parse` have checked everything."""
@@ -173,6 +176,9 @@ class Manifest:
         self.chunk_count = len(lengths)
         self._digests = body.digests
         self._offsets = array("Q", accumulate(lengths, initial=0))
+        self.growing = None
+        if self.reader_key:
+            self.growing = GrowingTable(lengths, self._offsets, body.params.max_bytes)
         self._listing: MemoryListing | BlockListing
         if isinstance(body, _Body1):
             self.format = 1
@@ -272,23 +278,41 @@ class Manifest:
         order; missing folders are added. Format and order are those of a push of these files, and
         the content must be read in the order of the result's `entries`. Its chunks are longer than
         those of the push if `chunk_bytes_for` its size is: a power of two."""
-        assert len(reader_key) == READER_KEY_BYTES, len(reader_key)
         is_tree = root.kind == "dir"
         found = _with_folders(entries) if is_tree else [root]
         size_bytes = sum(entry.data_bytes for entry in found if entry.kind == "file")
         if not 0 <= size_bytes <= SIZE_BYTES_MAX or any(entry.size_bytes < 0 for entry in found):
             raise unpublishable(root.path, f"size must be 0 to {SIZE_BYTES_MAX} bytes")
-        params, none = params_for(size_bytes, chunk_bytes_for(size_bytes)), memoryview(b"")
-        body: _Body1 | _Body2
+        params, blocks = params_for(size_bytes, chunk_bytes_for(size_bytes)), None
         if rule_against_format_1(root, found):
             found.sort(key=lambda entry: listing.order_of(entry.path))
-            name, first = paths.display_name(root.path), next(listing.pack([root]))
             blocks = tuple(listing.pack(found)) if is_tree else ()
-            body = _Body2(name, is_tree, size_bytes, params, first, blocks, none, none)
         else:
-            listed = _entries_1(sorted(found, key=lambda entry: entry.path))
+            found.sort(key=lambda entry: entry.path)
+        return cls.provisional_of(root, found, blocks, size_bytes, params, reader_key)
+
+    @classmethod
+    def provisional_of(
+        cls,
+        root: Entry,
+        entries: Iterable[Entry],
+        blocks: Iterable[Block] | None,
+        size_bytes: int,
+        params: ChunkerParams,
+        reader_key: bytes,
+    ) -> "Manifest":
+        """Like `provisional`, for files that are listed already: as the `blocks` of format 2, or
+        without those as the `entries` of format 1."""
+        assert len(reader_key) == READER_KEY_BYTES, len(reader_key)
+        is_tree, none = root.kind == "dir", memoryview(b"")
+        body: _Body1 | _Body2
+        if blocks is None:
+            listed = _entries_1(entries)
             body = _Body1(root.path, is_tree, root.mode, size_bytes, params, listed, none, none)
-        version = _PROVISIONAL | (1 if isinstance(body, _Body1) else 2)
+        else:
+            name, first = paths.display_name(root.path), next(listing.pack([root]))
+            body = _Body2(name, is_tree, size_bytes, params, first, tuple(blocks), none, none)
+        version = _PROVISIONAL | (1 if blocks is None else 2)
         return cls._parse_built(_MAGIC + bytes((version,)) + reader_key, body)
 
     def final(self, lengths: Sequence[int], digests: bytes | bytearray) -> "Manifest":
@@ -332,7 +356,7 @@ class Manifest:
         try:
             body = _body_of(raw)
             if _reader_key_in(raw):
-                body = _with_equal_chunks(body)
+                body = _with_estimated_chunks(body)
             if isinstance(body, _Body1):
                 rule = "" if is_checked else _broken_rule_1(raw, body)
             else:
@@ -350,7 +374,7 @@ class Manifest:
 
     @property
     def is_provisional(self) -> bool:
-        """Whether its chunks have seals instead of digests."""
+        """Whether its content is still being read."""
         return bool(self.reader_key)
 
     def has_files_of(self, other: "Manifest") -> bool:
@@ -364,20 +388,26 @@ class Manifest:
         )
         return one == two
 
-    def wire_length(self, index: int) -> int:
-        """Bytes that are sent for chunk `index`: its data, and its seal if it has one."""
-        return self.lengths[index] + (SEAL_BYTES if self.reader_key else 0)
+    def run_bytes(self, run: range) -> int:
+        """The length of consecutive chunks."""
+        return self._offsets[run.stop] - self._offsets[run.start]
 
-    def wire_bytes(self, run: range) -> int:
-        """The sum of `wire_length` for consecutive chunks."""
-        seal_bytes = SEAL_BYTES * len(run) if self.reader_key else 0
-        return self._offsets[run.stop] - self._offsets[run.start] + seal_bytes
+    def cuts(self, index: int) -> Sequence[Cut]:
+        """The lengths and digests by which a chunk is verified; none if they have not come."""
+        if self.growing is not None:
+            return self.growing.cuts(index)
+        return (Cut(self.lengths[index], self.digest(index)),)
 
-    def wire_lengths(self) -> "array[int]":
-        """`wire_length` of all chunks."""
-        if not self.reader_key:
-            return self.lengths
-        return array("I", (length + SEAL_BYTES for length in self.lengths))
+    def is_chunk(self, index: int, data: bytes | bytearray | memoryview) -> bool:
+        """Whether these bytes are chunk `index`."""
+        if self.growing is None:
+            return digest_of(data) == self.digest(index)
+        rest = memoryview(data)
+        for cut in (cuts := self.growing.cuts(index)):
+            if digest_of(rest[: cut.length_bytes]) != cut.digest:
+                return False
+            rest = rest[cut.length_bytes :]
+        return bool(cuts) and not rest
 
     def digest(self, index: int) -> Digest:
         """Digest of chunk `index`; IndexError outside of the chunk table. Raises UsageError if the
@@ -551,17 +581,16 @@ def _body_of(raw: bytes) -> _Body1 | _Body2:
     return _DECODER_1.decode(packed) if is_format_1 else _DECODER_2.decode(packed)
 
 
-def _with_equal_chunks(body: _Body1 | _Body2) -> _Body1 | _Body2:
-    """The map of a provisional manifest with its lengths. Raises IntegrityError."""
+def _with_estimated_chunks(body: _Body1 | _Body2) -> _Body1 | _Body2:
+    """The map of a provisional manifest with its first lengths. Raises IntegrityError."""
     if body.lengths or body.digests:
         raise IntegrityError("bad manifest: a provisional one lists no chunks")
-    chunk_bytes = body.params.average_bytes
+    step_bytes = body.params.max_bytes
     if rule := body.params.broken_rule():
         raise IntegrityError(f"bad manifest: {rule}")
-    if not 0 <= body.size_bytes <= CHUNKS_MAX * chunk_bytes:
-        raise IntegrityError(f"bad manifest: size must be 0 to {CHUNKS_MAX * chunk_bytes} bytes")
-    count, rest_bytes = divmod(body.size_bytes, chunk_bytes)
-    lengths = array("I", (chunk_bytes,)) * count + array("I", (rest_bytes,) if rest_bytes else ())
+    if not 0 <= body.size_bytes <= CHUNKS_MAX * step_bytes:
+        raise IntegrityError(f"bad manifest: size must be 0 to {CHUNKS_MAX * step_bytes} bytes")
+    lengths = estimated_lengths(body.size_bytes, step_bytes)
     return msgspec.structs.replace(body, lengths=memoryview(_to_little_endian(lengths).tobytes()))
 
 
@@ -624,10 +653,12 @@ def _broken_table_rule(raw: bytes, body: _Body1 | _Body2) -> str:
     count = len(body.lengths) // 4
     if count > CHUNKS_MAX:
         return f"more than {CHUNKS_MAX} chunks"
-    if len(body.digests) // DIGEST_BYTES != count and not _reader_key_in(raw):
-        return f"{len(body.digests) // DIGEST_BYTES} digests for {count} chunks"
     if not 0 <= body.size_bytes <= SIZE_BYTES_MAX:
         return f"size must be 0 to {SIZE_BYTES_MAX} bytes"
+    if _reader_key_in(raw):
+        return ""
+    if len(body.digests) // DIGEST_BYTES != count:
+        return f"{len(body.digests) // DIGEST_BYTES} digests for {count} chunks"
     lengths = _lengths_of(body)
     if count and not 1 <= min(lengths) <= max(lengths) <= body.params.max_bytes:
         return f"chunk lengths must be 1 to {body.params.max_bytes} bytes"

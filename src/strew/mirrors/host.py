@@ -137,16 +137,16 @@ class Download(ContentHold):
 
     @property
     def reader_keys(self) -> Set[bytes]:
-        """The keys of the readers whose seals are accepted, besides that in the manifest."""
+        """The keys of the readers whose batches are accepted, besides that in the manifest."""
         return self._wish.transfer.reader_keys
 
     @property
-    def unknown_seals(self) -> int:
-        """How many chunks were dropped because they had the seal of another reader."""
-        return self._wish.transfer.unknown_seals
+    def refused_batches(self) -> int:
+        """How often batches of digests were dropped, as when they were of another reader."""
+        return self._wish.transfer.refused_batches
 
     def accept_reader(self, key: bytes) -> None:
-        """Accept the seals of a reader that has taken over."""
+        """Accept the batches of a reader that has taken over."""
         self._process.feeds.accept_reader(self._wish.transfer, key)
 
     async def convert(self, final: Manifest, peers: Iterable[Peer]) -> Download:
@@ -178,7 +178,7 @@ class Download(ContentHold):
 
 class Feeding:
     """Fills a provisional artifact with the bytes of a source: `fill`, then `finish`. `key` is the
-    public key with which this node seals the chunks. `kept` reads what remnants have given it."""
+    public key with which this node signs the batches. `kept` reads what remnants have given it."""
 
     def __init__(self, feed: Feed, download: Download) -> None:
         self._feed = feed

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -68,6 +68,9 @@ INTERLEAVED_MAX = 8
 CHUNK_BYTES_MAX = 8 << 20
 """Largest chunk allowed in a manifest: twice the largest average. No run is longer either."""
 
+TOTAL_BYTES_MAX = 2 * CHUNK_BYTES_MAX
+"""The longest chunk of a provisional artifact, which is a group of others."""
+
 RUN_CHUNKS_MAX = 32
 """Consecutive chunks that may be sent as one *run*."""
 
@@ -83,6 +86,8 @@ TYPE_REFUSAL = 0x03
 TYPE_CHUNK = 0x40
 TYPE_BREAK = 0x41
 """No more slices of this chunk will follow. It has no payload."""
+TYPE_BATCHES = 0x42
+"""The signed batches of digests for the chunk or run that follows (strew.content.growing)."""
 
 _TYPES: dict[int, type[Wire]] = {
     0x10: Join,
@@ -127,6 +132,7 @@ _TYPES: dict[int, type[Wire]] = {
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
 _ENCODER = msgspec.msgpack.Encoder()
+_BATCHES = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=RUN_CHUNKS_MAX)])
 _FRAME = struct.Struct("!IB")
 _CHUNK = struct.Struct("!IBQIIIBBB")
 CHUNK_HEADER_BYTES = _CHUNK.size
@@ -251,19 +257,35 @@ def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
     """Decode a slice header. Raises ProtocolError if its lengths are too large or inconsistent."""
     length, kind, swarm, index, offset, total, role, form, further = _CHUNK.unpack(data)
     slice_bytes = length - _CHUNK_BODY_BYTES
-    if kind not in (TYPE_CHUNK, TYPE_BREAK):
+    if kind not in (TYPE_CHUNK, TYPE_BREAK, TYPE_BATCHES):
         raise ProtocolError(
             f"frame of type {kind} on a data connection; only chunks are allowed there"
         )
-    if slice_bytes < 0 or total > CHUNK_BYTES_MAX:
+    if slice_bytes < 0 or total > TOTAL_BYTES_MAX:
         raise ProtocolError(f"slice of {slice_bytes} bytes of a chunk of {total}: too large")
-    if offset + slice_bytes > total or (kind == TYPE_CHUNK) != (slice_bytes > 0):
+    if offset + slice_bytes > total or (kind == TYPE_BREAK) != (slice_bytes == 0):
         raise ProtocolError(f"slice of {slice_bytes} bytes at {offset} in a chunk of {total}")
+    if kind == TYPE_BATCHES and (further or not total == slice_bytes <= SLICE_BYTES_MAX):
+        raise ProtocolError(f"batches of {total} bytes in a slice of {slice_bytes}")
     if role > Role.STREAMED:
         raise ProtocolError(f"slice with the unknown role {role}")
     if further >= RUN_CHUNKS_MAX:
         raise ProtocolError(f"run of {further + 1} chunks; the maximum is {RUN_CHUNKS_MAX}")
     return ChunkHeader(kind, swarm, index, offset, total, role, slice_bytes, form, further)
+
+
+def encode_batches(swarm: int, batches: list[bytes]) -> bytes:
+    """Encode the frame with the signed batches for the next chunk or run of a swarm."""
+    body = _ENCODER.encode(batches)
+    return pack_chunk_header(ChunkHeader(TYPE_BATCHES, swarm, 0, 0, len(body), 0, len(body))) + body
+
+
+def decode_batches(payload: memoryview) -> list[bytes]:
+    """The signed batches in the payload of such a frame. Raises ProtocolError."""
+    try:
+        return list(_BATCHES.decode(payload))
+    except msgspec.DecodeError as error:
+        raise ProtocolError(f"batches of digests from a peer cannot be read: {error}") from None
 
 
 class FrameReader:

@@ -18,7 +18,7 @@ import fcntl
 import heapq
 import os
 import shutil
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from operator import attrgetter, eq
 from pathlib import Path
@@ -30,18 +30,18 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, NoRoomError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.cache.records import RecordFiles
+from strew.store.chunks.batches import ReaderKey
 from strew.store.chunks.copy import LocalCopy, OldVersion, ReadableCopy, SpareWriter
 from strew.store.chunks.intake import ProvisionalWriter
-from strew.store.chunks.placement import Files, Placement
+from strew.store.chunks.placement import Placement
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.reader import FileReader
-from strew.store.chunks.seals import Sealer
-from strew.store.chunks.source import PublishedSource, UnhashedFile
+from strew.store.chunks.source import PublishedSource
 from strew.store.chunks.states import STATES, CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
-from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
-from strew.store.ingest.ingest import read_manifest
+from strew.store.index.database import CACHED_BYTES_MIN, IndexRow, prefix_of
+from strew.store.ingest.ingest import Watch, provisional_of, read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.ingest.snapshots import SourceFiles
@@ -51,7 +51,7 @@ from strew.store.reuse import incomplete
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import LocalFilling, OnContent, reuse
-from strew.store.reuse.lookup import LocalContent
+from strew.store.reuse.lookup import LocalContent, index_downloads
 from strew.store.reuse.remnants import KeptBytes, Remnants
 from strew.store.reuse.sharing import share_equal_files, share_later, unlink_edited_files
 from strew.store.system import reserve, temporary
@@ -158,17 +158,19 @@ class DiskStore:
         kept: KeptAttributes = PLAIN,
         known: KnownDigests | None = None,
         on_listed: Callable[[ScannedInput], object] = lambda source: None,
+        watch: Watch | None = None,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
         path. `kept` says what is published of the files beside names, content, permissions and
         links. Files whose digests are `known` are not read, and the new digests are saved there.
+        For `watch`, see `read_manifest`.
 
         Raises UsageError if the content cannot be published (FIFOs, sockets, devices, links that
         leave the folder, invalid names), InputChangedError if it changed in the meantime,
         NotFoundError if the path does not exist, and DiskError if it cannot be read."""
         earlier = known.earlier[0].entries if known and known.earlier else ()
         on_listed(source := scan(path, name, kept, earlier=earlier))
-        manifest = read_manifest(source, on_progress, known)
+        manifest = read_manifest(source, on_progress, known, watch=watch)
         if known is not None:
             known.remember(source, manifest)
             known.save()
@@ -180,15 +182,19 @@ class DiskStore:
             self._add(source, manifest, "external")
         return manifest
 
-    def offer_unhashed(self, path: Path, kept: KeptAttributes) -> Manifest:
-        """Serve a file from its path as a provisional artifact, without reading it. The index does
-        not learn of it, so nothing deletes the file. Raises what `ingest` raises."""
-        source, sealer = scan(path, None, kept), Sealer()
-        manifest = Manifest.provisional(source.entry, (), sealer.key)
-        self._catalogue.manifest_files.add(manifest, durable=False)
-        files = Files(self._catalogue.pool, source.root, source.is_tree)
-        self._catalogue.serve(UnhashedFile(manifest, files, sealer))
-        return manifest
+    def add_growing(self, source: ScannedInput, key: ReaderKey) -> PublishedSource:
+        """Serve a file or folder from its path as a provisional artifact, while the caller reads
+        it. The caller adds the chunks to the result's `have`. The index does not learn of it, so
+        nothing deletes the files. Raises UsageError if its manifest would be too large."""
+        catalogue = self._catalogue
+        manifest = provisional_of(source, key.public)
+        files = SourceFiles(catalogue.pool, source)
+        copy = PublishedSource(manifest, files, lambda artifact: manifest, lambda copy: None)
+        copy.set_signatures(source.signatures())
+        copy.have = Bitfield(manifest.chunk_count)
+        catalogue.manifest_files.keep(manifest)
+        catalogue.serve(copy)
+        return copy
 
     def require_source(self, artifact: ArtifactId) -> None:
         """Check that no chunk was lost of what `ingest` has read. Raises InputChangedError if a
@@ -196,9 +202,13 @@ class DiskStore:
         if isinstance(source := self._catalogue.places(artifact)[0], PublishedSource):
             source.require_all_chunks()
 
-    def has_alike(self, name: str, size_bytes: int) -> bool:
-        """Whether the store has any part of an artifact with this name or this size."""
-        return self._catalogue.index.has_alike(name, size_bytes)
+    def listed_among(self, digests: Sequence[bytes]) -> list[bool]:
+        """For each digest, whether an artifact of the store lists such a chunk, by its first
+        bytes. That artifact may be incomplete."""
+        index_downloads(self._catalogue)
+        prefixes = list(map(prefix_of, digests))
+        found = {prefix for prefix, _, _ in self._catalogue.index.find(prefixes)}
+        return [prefix in found for prefix in prefixes]
 
     def take(self, path: Path, *, on_progress: ProgressCallback | None = None) -> Manifest:
         """Ingest a file or folder, and move it into the store's own folder."""
@@ -292,7 +302,7 @@ class DiskStore:
                         copy.require_all_chunks()
                 elif target is None and (cached or artifact not in catalogue.replaced):
                     root = copy.root
-            download = self._open_download(artifact, root if target or copy else None)
+            download = self._open_download(manifest, root if target or copy else None)
             if download is None and (copy is None or copy.root != root):
                 self._record_placed(copy)
                 kind: Kind = "held" if target is None else "installed"
@@ -317,21 +327,17 @@ class DiskStore:
         with contextlib.closing(linker):
             return linker.size_bytes
 
-    def accept_reader(self, artifact: ArtifactId, key: bytes) -> None:
-        """Accept the seals of another reader for a provisional artifact that was begun."""
-        self._provisional(artifact).readers.add(key)
-
     def open_intake(
         self,
         artifact: ArtifactId,
-        sealer: Sealer,
+        key: ReaderKey,
         earlier: Manifest | None = None,
         kept: KeptBytes | None = None,
     ) -> ProvisionalWriter:
         """Fill a provisional artifact that was begun, as its reader. `earlier`: the version whose
         chunks other machines have. What `kept` has given is not written again."""
         is_in_place = kept.has_given if kept is not None else None
-        return ProvisionalWriter(self._provisional(artifact), sealer, earlier, is_in_place)
+        return ProvisionalWriter(self._provisional(artifact), key, earlier, is_in_place)
 
     def _provisional(self, artifact: ArtifactId) -> ProvisionalCopy:
         copy = self._catalogue.places(artifact)[-1]
@@ -364,10 +370,10 @@ class DiskStore:
         self._catalogue.close_copy(artifact)
         return None
 
-    def _open_download(self, artifact: ArtifactId, root: str | None) -> LocalCopy | None:
+    def _open_download(self, manifest: Manifest, root: str | None) -> LocalCopy | None:
         """The open download to `root` (None: to any place). One that is stale is closed, so that
-        its `.part` can be opened anew."""
-        catalogue = self._catalogue
+        its `.part` can be opened anew. So is one whose digests grow in another manifest object."""
+        catalogue, artifact = self._catalogue, manifest.id
         download = catalogue.downloads.get(artifact)
         if download is None:
             return None
@@ -378,7 +384,7 @@ class DiskStore:
         is_wanted = root in (None, download.root)
         if not is_wanted and artifact in catalogue.copies:
             catalogue.drop_download(artifact)
-        elif download.state is CopyState.STALE:
+        elif download.state is CopyState.STALE or download.manifest.growing is not manifest.growing:
             catalogue.downloads.pop(artifact).close()
         elif not is_wanted:
             raise UsageError(
@@ -443,16 +449,14 @@ class DiskStore:
         return [row.artifact for row in replaced[::-1]], [row.artifact for row in alike[::-1]]
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """Verify and write a chunk. Returns False if the store already had it. For a provisional
-        artifact the seal follows the data, also in `open_writer` and `reader`.
+        """Verify and write a chunk. Returns False if the store already had it.
 
-        Raises IntegrityError if the digest, length or seal is wrong, and UnknownReaderError if the
-        seal's key was not accepted; nothing is written then. Raises DiskError if the write
-        fails."""
+        Raises IntegrityError if the digest or length is wrong; nothing is written then. Raises
+        DiskError if the write fails."""
         return self._catalogue.writable(artifact).put(index, data)
 
     def put_run(self, artifact: ArtifactId, run: range, data: memoryview) -> bool:
-        """See `LocalCopy.put_run`. The artifact must not be provisional."""
+        """See `LocalCopy.put_run`."""
         return self._catalogue.writable(artifact).put_run(run, data)
 
     def run_reader(self, artifact: ArtifactId, run: range) -> FileReader | None:
@@ -584,7 +588,7 @@ class DiskStore:
 
     def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
         """A provisional artifact that has written half of the files of this one. That may be this
-        one, if it was closed, because its seals are lost then."""
+        one, if it was closed, because its digests are lost then."""
         for overlap in LocalContent(self._catalogue, manifest).overlaps(provisional=True):
             if 2 * len(overlap.chunks) >= manifest.chunk_count and not overlap.is_remnant:
                 return overlap.row.artifact

@@ -84,7 +84,7 @@ class Ranges:
             if is_hashed and not places[-1].recheck(index):
                 raise lost_chunk(artifact, index)
             with (
-                self._catalogue.read(artifact, index, ReadableCopy.data_reader) as reader,
+                self._catalogue.read(artifact, index, ReadableCopy.reader) as reader,
                 as_disk_errors("read", places[-1].root),
             ):
                 for fd, file_offset_bytes, count in reader.spans_within(low, high):

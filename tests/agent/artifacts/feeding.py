@@ -130,8 +130,8 @@ async def check_two_readers(tmp_path: Path) -> None:
             named = [peer(reader), peer(heir), peer(node)]
             own, other = (download(each, feed.manifest.id, named) for each in (heir, node))
             lost, program = Program(reader, feed.wish), Program(node, other)
-            read_bytes = HALF - HALF % feed.manifest.params.average_bytes
-            await until(lambda: len(program.data) == read_bytes)
+            await until(lambda: feed.offset_bytes >= HALF - feed.manifest.params.average_bytes)
+            await until(lambda: len(program.data) > HALF - 4 * feed.manifest.params.max_bytes)
             await until(lambda: node.identity.node in heir.swarms.neighbours(own.artifact))
             filling.cancel()
         with pytest.raises(NotFoundError):
@@ -144,7 +144,7 @@ async def check_two_readers(tmp_path: Path) -> None:
         await node.artifacts.convert(other, final.artifact).finished
         assert await program.ended == DATA
         assert digest.digest() == hashlib.sha256(DATA).digest()
-        assert second.sent_bytes == len(DATA) - read_bytes
+        assert 0 <= second.sent_bytes - HALF < 4 * feed.manifest.params.max_bytes
         await until(lambda: not reader.store.cache.usage().count)
 
 

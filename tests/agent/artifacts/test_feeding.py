@@ -53,7 +53,7 @@ async def test_programs_get_bytes_in_order_while_they_are_read(tmp_path: Path) -
     await check_bytes_in_order(tmp_path)
 
 
-@pytest.mark.parametrize(("size_mib", "chunk_kib"), [(0, 0), (12, 64), (32, 256), (5000, 256)])
+@pytest.mark.parametrize(("size_mib", "chunk_kib"), [(0, 0), (12, 64), (32, 128), (5000, 128)])
 def test_a_large_file_gets_long_chunks(size_mib: int, chunk_kib: int) -> None:
     assert long_chunk_bytes(size_mib << 20) == chunk_kib << 10
 

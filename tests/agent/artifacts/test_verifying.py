@@ -12,9 +12,9 @@ from structlog.testing import capture_logs
 from strew.agent.artifacts.running.runner import Artifacts
 from strew.agent.process import Process
 from strew.agent.requests import transfers
-from strew.client.push.local_input import ingested
+from strew.client.push.local_input import ingested, source_store
 from strew.client.push.notice import UploadNotice
-from strew.client.push.upload import Uploaded, upload
+from strew.client.push.upload import PublishingNode, Uploaded, upload
 from strew.content.reference import Name
 from tests.agent.artifacts.stores import Stalling
 from tests.agent.gossiping_fleet import (
@@ -37,9 +37,9 @@ async def pushed(origin: Process, path: Path, out: mock.Mock | None = None) -> U
     out, folder = out or mock.Mock(), path.with_name("publisher")
     settings = msgspec.structs.replace(settings_in(folder), fleet_key=KEY.text)
     client = publisher_at(origin)
-    async with ingested(path, folder, out) as source:
+    async with source_store(folder) as store, ingested(path, store, out) as source:
         notice = UploadNotice(client, Name("app", "2"), None)
-        return await upload(settings, client, source, out, notice)
+        return await upload(PublishingNode(settings, store), client, source, out, notice)
 
 
 def only_copy(origin: Process) -> Path:

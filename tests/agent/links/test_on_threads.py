@@ -37,12 +37,12 @@ async def test_a_new_limit(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.story
-async def test_sealed_chunks(tmp_path: Path) -> None:
+async def test_a_growing_manifest(tmp_path: Path) -> None:
     await check_bytes_in_order(tmp_path)
 
 
 @pytest.mark.slow
-async def test_seals_of_two_readers(tmp_path: Path) -> None:
+async def test_batches_of_two_readers(tmp_path: Path) -> None:
     await check_two_readers(tmp_path)
 
 

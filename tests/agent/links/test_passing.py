@@ -38,7 +38,7 @@ pytestmark = pytest.mark.slow
 DATA = random.Random(1).randbytes(150_000).hex().encode()
 EVENTS_MAX = 2000
 EVERY_WAY = pytest.mark.parametrize(
-    "chain", ["plain", "threads", "seals", "records", "seals records threads"], indirect=True
+    "chain", ["plain", "threads", "batches", "records", "batches records threads"], indirect=True
 )
 
 
@@ -122,7 +122,7 @@ async def chain(request, tmp_path, monkeypatch):
     monkeypatch.setattr(parts, "threads_for", lambda wanted: Threads(2 * ("threads" in way)))
     async with nodes(tmp_path, 3) as machines, AsyncExitStack() as stack:
         parent = machines[0]
-        if "seals" in way:
+        if "batches" in way:
             root = Entry("file", "file", 0o644, len(DATA))
             feed = await stack.enter_async_context(parent.feeds.begin(root, cached=True))
             await feed.fill(Source(DATA).read, lambda data: None)

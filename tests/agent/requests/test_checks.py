@@ -12,7 +12,7 @@ from strew.content.reference import Address, Name
 from strew.errors import DeniedError
 from strew.security.trust.anchors import Anchor
 from strew.security.trust.keys import SigningKey
-from tests.agent.gossiping_fleet import member, serving
+from tests.agent.gossiping_fleet import member, serving, write
 from tests.support.keyrings import keyring_of
 
 NAME = Name("app", "1")
@@ -27,10 +27,12 @@ def client_of(agent: Process) -> NodeClient:
 async def test_a_push_is_refused_by_the_key_that_is_to_sign(tmp_path: Path, process: type) -> None:
     async with process(tmp_path / "process") as agent:
         client, stranger = client_of(agent), SigningKey(bytes(32)).public
-        assert (await client.check(NAME, CheckRequest(5, "app"))).is_new
+        stored = agent.store.ingest(write(tmp_path / "file", b"content"))
+        asked = CheckRequest(digests=(bytes(32), stored.digest(0)))
+        assert (await client.check(NAME, asked)).has == (False, True)
         with pytest.raises(DeniedError, match="app:1"):
-            await client.check(NAME, CheckRequest(5, "app", keys=(stranger.id,)))
+            await client.check(NAME, CheckRequest(keys=(stranger.id,)))
         agent.trusting.trust.change([Anchor(stranger, "app:*")], ())
-        await client.check(NAME, CheckRequest(5, "app", keys=(stranger.id,)))
+        await client.check(NAME, CheckRequest(keys=(stranger.id,)))
         with pytest.raises(DeniedError, match="tool:1"):
-            await client.check(Name("tool", "1"), CheckRequest(5, "tool", keys=(stranger.id,)))
+            await client.check(Name("tool", "1"), CheckRequest(keys=(stranger.id,)))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client import share
+from strew.agent.fleet.publishing import GossipPublisher
 from strew.client.copy import copying
 from strew.client.copy.offer import Offer
 from strew.content.manifest import Manifest
@@ -31,7 +31,7 @@ STEPS = {
     "comparing": (SourceInUse, "_revise"),
     "feeding": (SourceInUse, "chunk"),
     "recording": (DiskStore, "_add"),
-    "publishing": (share, "_publish"),
+    "publishing": (GossipPublisher, "give_name"),
     "ordering": (copying, "_order_for"),
     "sending": (Files, "acquire"),
     "reporting": (copying, "report"),

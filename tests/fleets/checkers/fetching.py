@@ -61,7 +61,7 @@ class Fetching:
             is_hashing = any(
                 p.ended_s == math.inf and p.arguments["source"] == "path" for p in pushes
             )
-            fleet.judged("a chunk arrives in a head start", len(indexes) * is_hashing)
+            fleet.judged("a chunk arrives during the reading", len(indexes) * is_hashing)
             return
         if artifact not in self._digests:
             self._digests[artifact] = {*map(manifest.digest, range(manifest.chunk_count))}

@@ -1,6 +1,7 @@
-"""Provisional artifacts: sealed chunks, the reader's intake, and the conversion."""
+"""Provisional artifacts: batches of digests, the reader's intake, and the conversion."""
 
 import errno
+import io
 import os
 import random
 from collections.abc import Iterator
@@ -8,13 +9,23 @@ from pathlib import Path
 
 import pytest
 
+from strew.content import manifest as manifest_module
+from strew.content.chunker import cut, params_for
 from strew.content.digest import digest_of
+from strew.content.growing import Batch, Cut
 from strew.content.listing import Entry
-from strew.content.manifest import SEAL_BYTES, Manifest
-from strew.errors import DiskError, InputChangedError, IntegrityError, NotFoundError, UsageError
-from strew.store.chunks.seals import Sealer, UnknownReaderError
+from strew.content.manifest import Manifest
+from strew.errors import (
+    DiskError,
+    InputChangedError,
+    IntegrityError,
+    NotFoundError,
+    ProtocolError,
+    UsageError,
+)
+from strew.store.chunks import intake as intake_module
+from strew.store.chunks.batches import Batching, ReaderKey, accept_batches
 from strew.store.disk import DiskStore
-from strew.store.reuse import conversion
 from strew.store.target import parts
 from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_bytes, write_tree
 from tests.support.memory_store import MemoryStore
@@ -30,20 +41,20 @@ def reader(tmp_path: Path) -> Iterator[DiskStore]:
     disk.close()
 
 
-def of_file(sealer: Sealer, size_bytes: int = len(CONTENT)) -> Manifest:
-    return Manifest.provisional(Entry("file", "file", 0o644, size_bytes), (), sealer.key)
+def of_file(key: ReaderKey, size_bytes: int = len(CONTENT)) -> Manifest:
+    return Manifest.provisional(Entry("file", "file", 0o644, size_bytes), (), key.public)
 
 
-def of_tree(sealer: Sealer, pushed: Manifest, tree: Path) -> tuple[Manifest, bytes]:
+def of_tree(key: ReaderKey, pushed: Manifest, tree: Path) -> tuple[Manifest, bytes]:
     entries = random.Random(1).sample(list(pushed.entries), len(pushed.entries))
-    early = Manifest.provisional(pushed.root, entries, sealer.key)
+    early = Manifest.provisional(pushed.root, entries, key.public)
     files = (entry.path for entry in early.entries if entry.kind == "file")
     return early, b"".join((tree / path).read_bytes() for path in files)
 
 
-def read_all(store: DiskStore, early: Manifest, sealer: Sealer, content: bytes) -> Manifest:
+def read_all(store: DiskStore, early: Manifest, key: ReaderKey, content: bytes) -> Manifest:
     store.begin(early, None)
-    intake = store.open_intake(early.id, sealer)
+    intake = store.open_intake(early.id, key)
     assert intake.write(content) == list(range(early.chunk_count))
     return intake.finish()
 
@@ -53,15 +64,31 @@ def sent(store: DiskStore, manifest: Manifest, index: int) -> bytes:
         return b"".join(os.pread(fd, length, offset) for fd, offset, length in chunk.spans)
 
 
-def sealed(sealer: Sealer, early: Manifest, index: int, content: bytes = CONTENT) -> bytes:
-    data = content[early.offset(index) : early.offset(index + 1)]
-    return data + sealer.seal(early.id, index, digest_of(data))
+def cuts_of(content: bytes) -> list[Cut]:
+    pieces = cut(io.BytesIO(content), params_for(len(content)))
+    return [Cut(len(piece), digest_of(piece)) for _, piece in pieces]
 
 
-def fill(store: DiskStore, sealer: Sealer, early: Manifest, *, without: range = range(0)) -> None:
+def signed(key: ReaderKey, early: Manifest, content: bytes = CONTENT) -> list[bytes]:
+    """The batches that a reader on another machine makes."""
+    there = Manifest.parse(early.raw)
+    batching = Batching(there, key)
+    return there.growing.batches_of(
+        batching.sign([*filter(None, map(batching.add, cuts_of(content)))])
+    )
+
+
+def data_of(early: Manifest, index: int, content: bytes = CONTENT) -> bytes:
+    return content[early.offset(index) : early.offset(index + 1)]
+
+
+def fill(
+    store: DiskStore, key: ReaderKey, early: Manifest, content: bytes = CONTENT, without=range(0)
+) -> None:
+    assert accept_batches(early, signed(key, early, content), ())
     for index in range(early.chunk_count):
         if index not in without:
-            store.put(early.id, index, sealed(sealer, early, index))
+            store.put(early.id, index, data_of(early, index, content))
 
 
 def put(store: DiskStore, early: Manifest, index: int, payload: bytes, slice_bytes: int) -> bool:
@@ -75,20 +102,15 @@ def put(store: DiskStore, early: Manifest, index: int, payload: bytes, slice_byt
 
 class TestManifest:
     def test_it_is_small_and_parsed_as_any_other(self) -> None:
-        sealer = Sealer()
-        early = Manifest.parse(of_file(sealer, 100 << 30).raw)
-        assert (early.is_provisional, early.reader_key, early.chunk_count) == (
-            True,
-            sealer.key,
-            25600,
-        )
-        assert early.wire_length(0) == early.wire_lengths()[0] == early.length(0) + SEAL_BYTES
+        key = ReaderKey()
+        early = Manifest.parse(of_file(key, 100 << 30).raw)
+        assert (early.reader_key, early.chunk_count) == (key.public, (100 << 30) // (6 << 20))
         assert len(early.raw) < 300
         with pytest.raises(UsageError, match="still being read"):
             early.digest(0)
 
     def test_missing_folders_are_added_and_bad_paths_refused(self) -> None:
-        root, key = Entry("tree", "dir", 0o755), Sealer().key
+        root, key = Entry("tree", "dir", 0o755), ReaderKey().public
         early = Manifest.provisional(root, [Entry("a/b/c", "file", 0o644, 3)], key)
         assert [entry.path for entry in early.entries] == ["a", "a/b", "a/b/c"]
         for paths in (["../x"], ["/x"], ["x", "x"], ["x", "x/y"], ["a//b"], [""]):
@@ -96,7 +118,7 @@ class TestManifest:
                 Manifest.provisional(root, [Entry(path, "file", 0o644, 3) for path in paths], key)
 
     def test_damaged_bytes_are_refused_or_another_manifest(self) -> None:
-        raw = of_file(Sealer()).raw
+        raw = of_file(ReaderKey()).raw
         for position in range(len(raw)):
             with pytest.raises(IntegrityError):
                 Manifest.parse(raw[:position])
@@ -108,38 +130,73 @@ class TestManifest:
                 assert sum(other.lengths) == other.size_bytes
 
 
-@pytest.mark.parametrize("slice_bytes", [0, 1000, CHUNK + 50])
-class TestSeals:
-    def test_a_chunk_is_sent_on_with_its_seal(self, store: DiskStore, slice_bytes: int) -> None:
-        early = of_file(sealer := Sealer())
-        store.begin(early, None)
-        for index in (4, 3, early.chunk_count - 1):
-            assert put(store, early, index, sealed(sealer, early, index), slice_bytes)
-        for index in store.bitfield(early.id):
-            assert sent(store, early, index) == sealed(sealer, early, index)
-            assert store.read(early.id, index) == sealed(sealer, early, index)[:-SEAL_BYTES]
-            assert store.recheck(early.id, index)
+class TestBatches:
+    @pytest.mark.parametrize("seed", range(20))
+    def test_any_cuts_fill_all_chunks_in_any_order(self, seed: int) -> None:
+        rng, key, params = random.Random(seed), ReaderKey(), params_for(0)
+        kinds = [params.min_bytes], [params.max_bytes], range(params.min_bytes, params.max_bytes)
+        lengths = [*rng.choices(kinds[seed % 3], k=rng.randrange(200)), rng.randrange(1, 99999)]
+        cuts = [Cut(min(length, params.max_bytes), rng.randbytes(32)) for length in lengths]
+        early = of_file(key, sum(each.length_bytes for each in cuts))
+        batching, here = Batching(early, key), Manifest.parse(early.raw)
+        for chunk in filter(None, map(batching.add, cuts)):
+            batching.sign([chunk])
+        batches = early.growing.batches_of(range(early.chunk_count))
+        for batch in rng.sample(batches, len(batches)):
+            assert accept_batches(here, [batch], ())
+            assert min(here.lengths) > 0 and sum(here.lengths) == here.size_bytes
+        assert [one for index in range(here.chunk_count) for one in here.cuts(index)] == cuts
+        assert here.lengths == early.lengths and max(here.lengths) < 2 * params.max_bytes
 
-    def test_what_was_not_sealed_so_is_refused(self, store: DiskStore, slice_bytes: int) -> None:
-        early = of_file(sealer := Sealer())
+    @pytest.mark.guard("invariant 1")
+    @pytest.mark.parametrize("slice_bytes", [0, 1000, CHUNK + 50])
+    def test_a_chunk_is_verified_by_all_its_cuts(self, store: DiskStore, slice_bytes: int) -> None:
+        early = of_file(key := ReaderKey())
         store.begin(early, None)
-        good = sealed(sealer, early, 1)
-        flipped = [
-            good[:at] + bytes((good[at] ^ 1,)) + good[at + 1 :] for at in (0, CHUNK, CHUNK + 50)
-        ]
-        of_another = sealed(sealer, of_file(sealer, len(CONTENT) - 1), 1)
-        for payload in (*flipped, good[:CHUNK], good + b"x", sealed(sealer, early, 2), of_another):
+        with pytest.raises(IntegrityError):  # its batch has not come
+            put(store, early, 0, data_of(early, 0), slice_bytes)
+        accept_batches(early, signed(key, early), ())
+        index = next(index for index in range(early.chunk_count) if len(early.cuts(index)) > 1)
+        good = data_of(early, index)
+        first, last = bytes((good[0] ^ 1,)) + good[1:], good[:-1] + bytes((good[-1] ^ 1,))
+        for payload in (
+            first,
+            last,
+            good[:-1],
+            good + b"x",
+            good[: early.cuts(index)[0].length_bytes],
+        ):
             with pytest.raises(IntegrityError):
-                put(store, early, 1, payload, slice_bytes)
+                put(store, early, index, payload, slice_bytes)
         assert not store.bitfield(early.id)
+        assert put(store, early, index, good, slice_bytes)
+        assert sent(store, early, index) == store.read(early.id, index) == good
+        assert store.recheck(early.id, index)
 
-    def test_another_reader_counts_once_accepted(self, store: DiskStore, slice_bytes: int) -> None:
-        early, second = of_file(Sealer()), Sealer()
-        store.begin(early, None)
-        with pytest.raises(UnknownReaderError):
-            put(store, early, 0, sealed(second, early, 0), slice_bytes)
-        store.accept_reader(early.id, second.key)
-        assert put(store, early, 0, sealed(second, early, 0), slice_bytes)
+    def test_a_changed_batch_is_refused(self) -> None:
+        early = of_file(key := ReaderKey())
+        (good,) = signed(key, early)
+        wrong = [
+            good[:at] + bytes((good[at] ^ 1,)) + good[at + 1 :] for at in range(0, len(good), 7)
+        ]
+        cuts = (Cut(CHUNK * 2, bytes(32)),)
+        misplaced = [Batch(0, 1, (cuts,)), Batch(1, 0, (cuts,)), Batch(99, 0, (cuts,))]
+        wrong += [key.sign(early, batch) for batch in misplaced]
+        wrong += [b"", good[:100], *signed(key, of_file(key, len(CONTENT) - 1), CONTENT[:-1])]
+        for batch in wrong:
+            with pytest.raises(ProtocolError):
+                accept_batches(early, [batch], ())
+        assert not any(map(early.cuts, range(early.chunk_count)))
+
+    def test_another_reader_counts_once_accepted_and_if_it_agrees(self) -> None:
+        early, second = of_file(ReaderKey()), ReaderKey()
+        assert not accept_batches(early, signed(second, early), ())
+        assert not early.cuts(0)
+        assert accept_batches(early, signed(second, early), {second.public})
+        before = early.lengths[:], early.cuts(0)
+        for other in (noise(len(CONTENT), seed=2), b"other" + CONTENT[5:]):
+            assert not accept_batches(early, signed(second, early, other), {second.public})
+        assert (early.lengths, early.cuts(0)) == before
 
 
 class TestIntake:
@@ -154,12 +211,12 @@ class TestIntake:
         piece_bytes: int,
     ) -> None:
         write_bytes(tmp_path / "file", content).chmod(0o644)
-        early = of_file(sealer := Sealer(), len(content))
+        early = of_file(key := ReaderKey(), len(content))
         store.begin(early, None)
-        intake, ready = store.open_intake(early.id, sealer), []
+        intake, ready = store.open_intake(early.id, key), []
         for start in range(0, len(content), piece_bytes):
             ready += intake.write(content[start : start + piece_bytes])
-            assert len(ready) >= intake.offset_bytes // CHUNK
+            assert len(ready) >= intake.offset_bytes // early.params.max_bytes - 2
         assert ready == list(range(early.chunk_count))
         assert intake.finish().raw == origin.ingest(tmp_path / "file").raw
 
@@ -171,9 +228,9 @@ class TestIntake:
         (tree / name).write_text("x")
         (tree / "lib.txt").write_text("before lib/ in one format, after it in the other")
         pushed = origin.ingest(tree)
-        early, content = of_tree(sealer := Sealer(), pushed, tree)
+        early, content = of_tree(key := ReaderKey(), pushed, tree)
         assert early.format == (1 if name == "plain" else 2)
-        assert read_all(store, early, sealer, content).id == pushed.id
+        assert read_all(store, early, key, content).id == pushed.id
         assert store.begin(pushed, None, provisional=early.id).complete
         assert portrait(store.finish(pushed.id)) == portrait(tree)
 
@@ -181,46 +238,56 @@ class TestIntake:
         self, store: DiskStore, reader: DiskStore, origin: DiskStore, tmp_path: Path
     ) -> None:
         pushed = origin.ingest(write_bytes(tmp_path / "file", CONTENT))
-        sealer = Sealer()
+        key = ReaderKey()
         early = Manifest.provisional(
-            pushed.entries[0], (), sealer.key, lambda size_bytes: 4 * CHUNK
+            pushed.entries[0], (), key.public, lambda size_bytes: 4 * CHUNK
         )
-        assert early.length(0) == 4 * CHUNK and early.has_files_of(pushed)
-        assert read_all(reader, early, sealer, CONTENT).id == pushed.id
-        store.begin(early, None)
-        fill(store, sealer, early)
+        assert early.length(0) == 6 * CHUNK and early.has_files_of(pushed)
+        assert read_all(reader, early, key, CONTENT).id == pushed.id
+        store.begin(early := Manifest.parse(early.raw), None)
+        fill(store, key, early)
         assert store.begin(pushed, None, provisional=early.id).complete
         assert store.finish(pushed.id).read_bytes() == CONTENT
 
-    def test_the_reader_hashes_nothing_again(
-        self, store: DiskStore, monkeypatch: pytest.MonkeyPatch
+    def test_no_byte_is_hashed_twice(
+        self, store: DiskStore, reader: DiskStore, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        early = of_file(sealer := Sealer())
-        final = read_all(store, early, sealer, CONTENT)
-        monkeypatch.delattr(conversion, "compare")
+        hashed = []
+        for module in (intake_module, manifest_module):
+            monkeypatch.setattr(
+                module, "digest_of", lambda d: hashed.append(len(d)) or digest_of(d)
+            )
+        early = of_file(key := ReaderKey())
+        final = read_all(reader, early, key, CONTENT)
+        assert reader.begin(final, None, provisional=early.id).complete
+        assert sum(hashed) == len(CONTENT)
+        store.begin(early := Manifest.parse(early.raw), None)
+        fill(store, key, early)
         assert store.begin(final, None, provisional=early.id).complete
+        assert store.finish(final.id).read_bytes() == CONTENT
+        assert sum(hashed) == 2 * len(CONTENT)
 
-    def test_the_reader_hashes_again_for_a_manifest_that_it_did_not_make(
+    def test_only_chunks_with_the_digests_of_the_final_manifest_count(
         self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         changed = b"other" + CONTENT[5:]
         write_bytes(tmp_path / "file", changed).chmod(0o644)
         other = origin.ingest(tmp_path / "file")
-        early = of_file(sealer := Sealer())
-        assert read_all(store, early, sealer, CONTENT).id != other.id
+        early = of_file(key := ReaderKey())
+        assert read_all(store, early, key, CONTENT).id != other.id
         assert list(store.begin(other, None, provisional=early.id).missing()) == [0]
         assert fetch(store, origin, other, None).read_bytes() == changed
 
     def test_a_source_of_another_size_or_content_is_refused(self, store: DiskStore) -> None:
-        early = of_file(first := Sealer())
+        early = of_file(first := ReaderKey())
         store.begin(early, None)
-        store.put(early.id, 2, sealed(first, early, 2))
+        fill(store, first, early, without=range(2))
         with pytest.raises(InputChangedError, match="more than"):
             store.open_intake(early.id, first).write(CONTENT + b"x")
         with pytest.raises(InputChangedError, match="ended after 0"):
             store.open_intake(early.id, first).finish()
         with pytest.raises(InputChangedError, match="another reader"):
-            store.open_intake(early.id, Sealer()).write(noise(len(CONTENT), seed=2))
+            store.open_intake(early.id, ReaderKey()).write(noise(len(CONTENT), seed=2))
 
     def test_an_update_is_complete_without_its_holes(
         self, store: DiskStore, reader: DiskStore, origin: MemoryStore, tmp_path: Path, into: Path
@@ -228,10 +295,10 @@ class TestIntake:
         old = origin.ingest(write_bytes(tmp_path / "file", CONTENT))
         fetch(store, origin, old, into / "file")
         content = CONTENT[: 500 * KIB] + b"inserted" + CONTENT[500 * KIB :]
-        early = of_file(sealer := Sealer(), len(content))
+        early = of_file(key := ReaderKey(), len(content))
         reader.begin(early, None)
         store.begin(early, into / "file")
-        intake = reader.open_intake(early.id, sealer, old)
+        intake = reader.open_intake(early.id, key, old)
         for start in range(0, len(content), 10_000):
             for index in intake.write(content[start : start + 10_000]):
                 assert store.put(early.id, index, sent(reader, early, index))
@@ -251,13 +318,13 @@ class TestConversion:
     def test_a_provisional_artifact_is_not_installed_and_reuses_nothing(
         self, store: DiskStore, final: Manifest, tmp_path: Path, into: Path
     ) -> None:
-        early = of_file(sealer := Sealer())
+        early = of_file(key := ReaderKey())
         store.begin(early, into / "file")
-        fill(store, sealer, early)
+        fill(store, key, early)
         with pytest.raises(UsageError, match="provisional"):
             store.finish(early.id)
         store.ingest(tmp_path / "file")
-        other = of_file(Sealer())
+        other = of_file(ReaderKey())
         store.begin(other, None)
         assert store.reuse(other.id, lambda index: None) == 0
 
@@ -268,12 +335,14 @@ class TestConversion:
         self, store: DiskStore, origin: MemoryStore, final: Manifest, into: Path, places: str
     ) -> None:
         first, second = (into / "file" if place == "target" else None for place in places.split())
-        early = of_file(sealer := Sealer())
+        early = of_file(key := ReaderKey())
         store.begin(early, first, cached="cache" in places)
-        fill(store, sealer, early, without=range(5, 7))
+        fill(store, key, early, without=range(5, 7))
         inode = os.stat(parts.part_path(str(store.find(early.id).path), early.id)).st_ino
         have = store.begin(final, second, provisional=early.id, cached="cache" in places)
-        assert list(have.missing()) == list(final.chunks_of(5 * CHUNK, 2 * CHUNK))
+        assert list(have.missing()) == list(
+            final.chunks_of(early.offset(5), early.run_bytes(range(5, 7)))
+        )
         assert store.find(early.id) is None
         copy_chunks(origin, store, final)
         path = store.finish(final.id)
@@ -284,10 +353,10 @@ class TestConversion:
     def test_a_download_that_was_begun_gets_copies(
         self, store: DiskStore, final: Manifest, into: Path
     ) -> None:
-        early = of_file(sealer := Sealer())
+        early = of_file(key := ReaderKey())
         store.begin(final, into / "file")
         store.begin(early, None)
-        fill(store, sealer, early)
+        fill(store, key, early)
         assert store.begin(final, into / "file", provisional=early.id).complete
         assert store.finish(final.id).read_bytes() == CONTENT
         assert store.ids() == {final.id}
@@ -295,18 +364,18 @@ class TestConversion:
     def test_other_files_are_deleted_and_unknown_ones_ignored(
         self, store: DiskStore, final: Manifest, into: Path
     ) -> None:
-        early = of_file(sealer := Sealer(), 3 * CHUNK)
+        early = of_file(key := ReaderKey(), 3 * CHUNK)
         store.begin(early, into / "file")
-        fill(store, sealer, early)
+        fill(store, key, early, CONTENT[: 3 * CHUNK])
         for _ in range(2):
             assert not store.begin(final, into / "file", provisional=early.id)
             assert (store.ids(), len(os.listdir(into))) == ({final.id}, 2)
 
     def test_a_late_writer_cannot_reach_the_files(self, store: DiskStore, final: Manifest) -> None:
-        early = of_file(sealer := Sealer())
+        early = of_file(key := ReaderKey())
         store.begin(early, None)
+        fill(store, key, early, without=range(1))
         writer = store.open_writer(early.id, 0)
-        fill(store, sealer, early, without=range(1))
         store.begin(final, None, provisional=early.id)
         with pytest.raises(NotFoundError):
             writer.write(bytes(100))
@@ -314,20 +383,21 @@ class TestConversion:
     def test_a_program_reads_on_and_learns_of_a_contradiction(
         self, store: DiskStore, origin: MemoryStore, final: Manifest
     ) -> None:
-        honest, other = of_file(first := Sealer()), of_file(second := Sealer())
+        honest, other = of_file(first := ReaderKey()), of_file(second := ReaderKey())
         store.begin(honest, None)
         store.begin(other, None)
         fill(store, first, honest, without=range(3, 4))
-        store.put(other.id, 2, sealed(second, other, 2, noise(len(CONTENT), seed=2)))
-        assert store.read_range(honest.id, 10, 1 << 20) == CONTENT[10 : 3 * CHUNK]
-        assert store.read_range(honest.id, 3 * CHUNK, 100) == b""
+        fill(store, second, other, noise(len(CONTENT), seed=2), without=range(1, 99))
+        gap = honest.offset(3)
+        assert store.read_range(honest.id, 10, 1 << 20) == CONTENT[10:gap]
+        assert store.read_range(honest.id, gap, 100) == b""
         for early in (honest, other):
             store.begin(final, None, provisional=early.id)
         with pytest.raises(UsageError, match="not complete"):
             store.confirm(honest.id)
         copy_chunks(origin, store, final)
         store.finish(final.id)
-        assert store.read_range(honest.id, 3 * CHUNK, 1 << 20) == CONTENT[3 * CHUNK :]
+        assert store.read_range(honest.id, gap, 1 << 20) == CONTENT[gap:]
         assert store.read_range(final.id, len(CONTENT), 10) == b""
         store.confirm(honest.id)
         with pytest.raises(InputChangedError):
@@ -342,10 +412,10 @@ class TestConversion:
         fetch(store, origin, origin.ingest(tree), into / "tree")
         inode = (into / "tree/big").stat().st_ino
         write_bytes(tree / "zz", noise(300 * KIB, seed=8))
-        early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
-        final = read_all(reader, early, sealer, content)
+        early, content = of_tree(key := ReaderKey(), origin.ingest(tree), tree)
+        final = read_all(reader, early, key, content)
         store.begin(early, into / "tree")
-        for index in range(3, early.chunk_count):
+        for index in range(2, early.chunk_count):
             store.put(early.id, index, sent(reader, early, index))
         assert store.begin(final, into / "tree", provisional=early.id).complete
         assert portrait(store.finish(final.id)) == portrait(tree)
@@ -360,8 +430,8 @@ class TestConversion:
         for revision in (b"1", b"22"):
             for name, data in (("config", revision), ("weights", weights), ("words", revision)):
                 (tree / name).write_bytes(data)
-            early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
-            final = read_all(store, early, sealer, content)
+            early, content = of_tree(key := ReaderKey(), origin.ingest(tree), tree)
+            final = read_all(store, early, key, content)
             assert store.begin(final, None, provisional=early.id).complete
             roots.append(store.finish(final.id))
             assert portrait(roots[-1]) == portrait(tree)
@@ -378,15 +448,14 @@ class TestConversion:
         (tree := tmp_path / "model").mkdir()
         (tree / "README").write_bytes(b"first")
         (tree / "weights").write_bytes(CONTENT)
-        early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
+        early, content = of_tree(key := ReaderKey(), origin.ingest(tree), tree)
         store.begin(early, into / "model")
-        for index in range(12):
-            store.put(early.id, index, sealed(sealer, early, index, content))
+        fill(store, key, early, content, without=range(8, 99))
         if not is_running:
             store.set_aside(early.id)
         (tree / "README").write_bytes(readme) if readme else (tree / "README").unlink()
         final = origin.ingest(tree)
-        assert store.mostly_here(of_tree(Sealer(), final, tree)[0]) == early.id
+        assert store.mostly_here(of_tree(ReaderKey(), final, tree)[0]) == early.id
         store.begin(final, into / "model")
         store.reuse(final.id, lambda index: None)
         inner = final.chunks_of(len(readme or b""), 12 * CHUNK - len(b"first"))[1:-1]
@@ -400,10 +469,9 @@ class TestConversion:
         (tree := tmp_path / "model").mkdir()
         (tree / "weights").write_bytes(CONTENT)
         first = fetch(store, origin, origin.ingest(tree), None)
-        early, content = of_tree(sealer := Sealer(), origin.ingest(tree), tree)
+        early, content = of_tree(key := ReaderKey(), origin.ingest(tree), tree)
         store.begin(early, None)
-        for index in range(5):
-            store.put(early.id, index, sealed(sealer, early, index, content))
+        fill(store, key, early, content, without=range(3, 99))
         store.set_aside(early.id)
         (tree / "words").write_bytes(b"new")
         second = fetch(store, origin, origin.ingest(tree), None)
@@ -422,9 +490,9 @@ class TestConversion:
         def fail(*arguments: object) -> None:
             raise OSError(errno.EIO, "failed")
 
-        early = of_file(sealer := Sealer())
+        early = of_file(key := ReaderKey())
         store.begin(early, into / "file")
-        fill(store, sealer, early)
+        fill(store, key, early)
         with monkeypatch.context() as patched, pytest.raises(DiskError):
             patched.setattr(parts, failing, fail)
             store.begin(final, into / "file", provisional=early.id)
@@ -436,15 +504,15 @@ class TestConversion:
     def test_its_chunks_serve_another_download_while_it_runs_and_after_a_restart(
         self, tmp_path: Path, final: Manifest, into: Path
     ) -> None:
-        store, early = DiskStore(tmp_path / "store"), of_file(sealer := Sealer())
+        store, early = DiskStore(tmp_path / "store"), of_file(key := ReaderKey())
         store.begin(early, into / "early")
-        fill(store, sealer, early)
+        fill(store, key, early)
         assert store.mostly_here(early) is None
         store.begin(final, into / "file")
         assert store.reuse(final.id, lambda index: None) == len(CONTENT)
         store.close()
         store = DiskStore(tmp_path / "store")
-        assert store.mostly_here(early) == store.mostly_here(of_file(Sealer())) == early.id
+        assert store.mostly_here(early) == store.mostly_here(of_file(ReaderKey())) == early.id
         store.close()
 
     def test_the_next_process_gives_it_to_its_final_artifact_or_deletes_it(
@@ -452,10 +520,10 @@ class TestConversion:
     ) -> None:
         store = DiskStore(tmp_path / "store")
         for target, cached in ((into / "file", False), (None, False), (None, True)):
-            early = of_file(sealer := Sealer())
+            early = of_file(key := ReaderKey())
             store.begin(early, target, cached=cached)
-            fill(store, sealer, early)
-        store.begin(of_file(Sealer()), None)
+            fill(store, key, early)
+        store.begin(of_file(ReaderKey()), None)
         store.close()
         store = DiskStore(tmp_path / "store")
         assert (len(store.ids()), store.cache.usage().count) == (2, 0)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import DiskError, NotFoundError
-from strew.store.chunks.seals import Sealer
+from strew.store.chunks.batches import ReaderKey
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge import staging
@@ -145,11 +145,11 @@ def test_data_in_a_hole_of_a_resumed_download_is_not_installed(tmp_path, publish
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_a_provisional_download_passes_its_doubts_on(tmp_path, publisher, monkeypatch, is_damaged):
-    final, sealer = publisher.ingest(write_file(tmp_path / "m")), Sealer()
-    provisional = final.provisional(final.entries[0], (), sealer.key)
+    final, key = publisher.ingest(write_file(tmp_path / "m")), ReaderKey()
+    provisional = final.provisional(final.entries[0], (), key.public)
     with closing(DiskStore(tmp_path / "store")) as store:
         store.begin(provisional, None)
-        (intake := store.open_intake(provisional.id, sealer)).write(noise(600 * KIB))
+        (intake := store.open_intake(provisional.id, key)).write(noise(600 * KIB))
         assert intake.finish().id == final.id
         if is_damaged:
             DAMAGES["overwritten"](victim_in(tmp_path))

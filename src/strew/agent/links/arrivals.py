@@ -35,7 +35,6 @@ from strew.protocol.messages import (
     Role,
 )
 from strew.protocol.packing import Form
-from strew.store.chunks.seals import UnknownReaderError
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
 from strew.telemetry.protocol import ChunkSource
@@ -139,8 +138,7 @@ class Arrivals:
     node says so later.
 
     `manifests` are those of open swarms, live. `on_disk_error` is called when the store cannot
-    write a chunk, `on_stored` when the node knows of a new one, `on_unknown_seal` for one of a
-    reader that was not accepted."""
+    write a chunk, `on_stored` when the node knows of a new one."""
 
     def __init__(
         self,
@@ -153,7 +151,6 @@ class Arrivals:
         unpacking: Unpacking,
         on_disk_error: Callable[[ArtifactId, DiskError], None],
         on_stored: Callable[[ArtifactId], None] = lambda artifact: None,
-        on_unknown_seal: Callable[[ArtifactId], None] = lambda artifact: None,
     ) -> None:
         """`thread` writes the chunks that arrive on the main loop."""
         self._driver = driver
@@ -162,7 +159,6 @@ class Arrivals:
         self._threads: dict[DataLoop, StoreThread] = {}
         self._manifests = manifests
         self._sampler = sampler
-        self._on_unknown_seal = on_unknown_seal
         self._metrics = metrics
         self._unpacking = unpacking
         self._on_disk_error = on_disk_error
@@ -232,12 +228,15 @@ class Arrivals:
 
     # --- the lane's loop -------------------------------------------------------------------------
 
-    def begins(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> bool:
-        """Return whether a chunk is wanted. Raises ProtocolError if there is no such chunk."""
+    def begins(
+        self, link: PeerLink, lane: Lane, header: ChunkHeader, *, is_verifiable: bool = True
+    ) -> bool:
+        """Return whether a chunk is wanted. One that is not verifiable counts as broken off. Raises
+        ProtocolError if there is no such chunk."""
         manifest = self._manifests.get(header.swarm)
         if manifest is None or self._driver.node is None:
             return False  # the swarm was closed meanwhile
-        _check_length(manifest, header)
+        _check_length(manifest, header, is_verifiable=is_verifiable)
         if link.is_far or link.is_stretched:
             count = self._sampler.entered.on_chunk
             lane.data_loop.run_on_main_later(count, link, manifest.id, link.received_bytes)
@@ -245,13 +244,16 @@ class Arrivals:
         arrival = Arrival(link.peer, manifest, header, self._driver.now())
         # Only a chunk that is cut for the sake of a plan or a slow link is worth a copy in memory.
         is_cut = header.slice_bytes < min(header.total, SLICE_BYTES_MAX)
-        if is_cut and self._is_subscribed(header):
+        if is_cut and is_verifiable and self._is_subscribed(header):
             with contextlib.suppress(OSError):  # it is then sent from the file
                 arrival.passing = PassingChunk(header)
         event = ChunkArriving(
             *(link.peer, header.swarm, header.chunk, header.role, 1 + header.further),
             is_passing=arrival.passing is not None,
         )
+        if not is_verifiable:
+            lane.data_loop.run_on_main(self._began, link, arrival, event, False)
+            return False
         if lane.data_loop.is_main:
             self._keep(lane, arrival)  # `wants` may close the link
             is_wanted = self._ask(arrival, event)
@@ -380,10 +382,10 @@ class Arrivals:
     def _write_run(self, arrival: Arrival, data: memoryview) -> bool:
         """Write a slice of whole chunks at once. Returns False if they must go one by one."""
         manifest = arrival.manifest
-        if arrival.written_bytes or manifest.reader_key:
+        if arrival.written_bytes:
             return False
         run = manifest.chunks_of(manifest.offset(arrival.index), len(data))
-        if manifest.wire_bytes(run) != len(data):
+        if manifest.run_bytes(run) != len(data):
             return False
         locks = [self._chunk_locks[each] for each in sorted([i % CHUNK_LOCKS for i in run])]
         for lock in locks:
@@ -400,7 +402,7 @@ class Arrivals:
     def _write(self, arrival: Arrival, data: memoryview) -> int:
         """Write as much of the data as belongs to the present chunk. Returns how much that is."""
         artifact, index, is_record = arrival.artifact, arrival.index, arrival.form & Form.RECORD
-        length_bytes = arrival.total_bytes if is_record else arrival.manifest.wire_length(index)
+        length_bytes = arrival.total_bytes if is_record else arrival.manifest.length(index)
         part = data[: length_bytes - arrival.written_bytes]
         if len(part) < length_bytes:
             if arrival.writer is None and is_record:
@@ -483,7 +485,7 @@ class Arrivals:
             return
         arrival.untold = range(end, arrival.indexes.stop)
         if arrival.form & Form.RECORD:
-            saved_bytes = arrival.manifest.wire_length(first) - arrival.total_bytes
+            saved_bytes = arrival.manifest.length(first) - arrival.total_bytes
         self._count(arrival, range(first, end), saved_bytes)
         if arrival.form:
             node = self._driver.node
@@ -515,8 +517,6 @@ class Arrivals:
             self._aborted(arrival)
             if isinstance(error, DiskError):
                 self._on_disk_error(arrival.artifact, error)
-            elif isinstance(error, UnknownReaderError):
-                self._on_unknown_seal(arrival.artifact)
             elif not (arrival.is_unwanted or isinstance(error, NotFoundError)):  # or was deleted
                 _log.error("chunk not stored", artifact=arrival.artifact, reason=str(error))
         self._release(arrival)
@@ -534,25 +534,27 @@ class Arrivals:
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
-        total_bytes, new = arrival.manifest.wire_bytes(indexes), [indexes]
+        total_bytes, new = arrival.manifest.run_bytes(indexes), [indexes]
         if part is not None and part.swarm.have.bits & bits_of_run(indexes):
             new = [range(index, index + 1) for index in indexes if index not in part.swarm.have]
         for run in new:
-            length_bytes = arrival.manifest.wire_bytes(run)
+            length_bytes = arrival.manifest.run_bytes(run)
             self._sampler.chunk_received(
                 arrival.artifact, run.start, source, length_bytes, saved_bytes, len(run)
             )
         self._metrics.chunk_received(source, total_bytes - saved_bytes, saved_bytes)
 
 
-def _check_length(manifest: Manifest, header: ChunkHeader) -> None:
+def _check_length(manifest: Manifest, header: ChunkHeader, *, is_verifiable: bool) -> None:
     """Raises ProtocolError unless the artifact has the chunks of a header, with that length."""
     indexes = header.indexes
     if indexes.stop > manifest.chunk_count:
         raise ProtocolError(f"chunk {indexes[-1]} of {manifest.chunk_count}")
     if header.further and (header.form & Form.RECORD or header.role != Role.STREAMED):
         raise ProtocolError("a run of chunks cannot be packed, and must be part of a stream")
-    length_bytes = manifest.wire_bytes(indexes)
+    if not is_verifiable:
+        return  # its length is not known
+    length_bytes = manifest.run_bytes(indexes)
     is_record = header.form & Form.RECORD
     if not (header.total < length_bytes if is_record else header.total == length_bytes):
         raise ProtocolError(f"chunk of {header.total} bytes, expected {length_bytes}")

@@ -15,6 +15,7 @@ from strew.agent.artifacts.running.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fallbacks import Fallbacks
 from strew.agent.links.arrivals import Arrivals
+from strew.agent.links.batches import LinkBatches
 from strew.agent.links.limited import LimitedPeer
 from strew.agent.links.manifests import LinkManifests
 from strew.agent.links.shortcuts import Shortcuts
@@ -39,7 +40,7 @@ from strew.net.payload.receiving import SliceBuffer
 from strew.net.ports.port import Identity, Port
 from strew.net.sockets.limits import RateBuckets
 from strew.node.passing import SMALL_BYTES
-from strew.protocol.codec import ChunkHeader
+from strew.protocol.codec import TYPE_BATCHES, ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted
 from strew.protocol.messages import (
     Banned,
@@ -137,6 +138,7 @@ class Links:
             self.record_maker,
             pacer.chunk_queued,
         )
+        self._batches = LinkBatches(swarms.manifests, artifacts.running)
         self._arrivals = Arrivals(
             driver,
             store,
@@ -147,7 +149,6 @@ class Links:
             Unpacking(packs, store),
             artifacts.on_write_failed,
             self._on_stored,
-            self._on_unknown_seal,
         )
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
@@ -265,10 +266,6 @@ class Links:
             transfer.progress_s = self._driver.now()
             transfer.wake()
 
-    def _on_unknown_seal(self, artifact: ArtifactId) -> None:
-        if artifact in self._transfers:
-            self._transfers[artifact].unknown_seals += 1
-
     def _completed(self, action: Completed) -> None:
         self._artifacts.on_filled(self._swarms.manifests[action.swarm].id)
 
@@ -330,6 +327,7 @@ class Links:
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self._limited.pop(link, None)
+        self._batches.forget(link.lanes.all)
         self.sampler.links.on_close(link)
         self._pacer.link_lost(link)
         self._packs.link_lost(link)
@@ -372,14 +370,21 @@ class Links:
             is_filled &= manifest.is_provisional or not sender.publishes
         link.is_filling = is_filled or (transfer is not None and transfer.is_upload)
         self._tell_pacer(link, lane, header)
-        return self._arrivals.begins(link, lane, header)
+        is_verifiable = self._batches.allow(lane, header)
+        return self._arrivals.begins(link, lane, header, is_verifiable=is_verifiable)
 
     def on_slice(
         self, link: PeerLink, lane: Lane, header: ChunkHeader, buffer: SliceBuffer
     ) -> None:
+        if header.kind == TYPE_BATCHES:
+            self._batches.take(lane, header, buffer)
+            return
         if header.slice_bytes < header.total:  # the chunks of other swarms may come between
             self._tell_pacer(link, lane, header)
         self._arrivals.on_slice(lane, header, buffer)
+
+    def batches_for(self, header: ChunkHeader) -> bytes:
+        return self._batches.frame_for(header)
 
     def _tell_pacer(self, link: PeerLink, lane: Lane, header: ChunkHeader) -> None:
         if link.is_far or link.rtt_s > NEAR_S:
@@ -402,7 +407,7 @@ class Links:
         self._metrics.chunk_sent(header.total)
         saved_bytes = 0
         if manifest is not None and header.form & Form.RECORD:
-            saved_bytes = manifest.wire_length(header.chunk) - header.total
+            saved_bytes = manifest.length(header.chunk) - header.total
         if manifest is not None and manifest.id not in self._swarms.unlisted:
             self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
             if link.is_far or link.is_stretched:

@@ -20,15 +20,15 @@ def pieces_of(
     offset_bytes = manifest.offset(run.start)
     spans = manifest.spans_of(offset_bytes, manifest.offset(run.stop) - offset_bytes)
     joined_bytes_max = slice_bytes_max if len(spans) <= SPANS_MAX else 0
-    total_bytes = manifest.wire_bytes(run)
+    total_bytes = manifest.run_bytes(run)
     if total_bytes <= joined_bytes_max:
         return [Piece(total_bytes, partial(_open, store, manifest, run))]
     pieces: list[Piece] = []
     first, length_bytes = run.start, 0
     for index in run:
-        length_bytes += manifest.wire_length(index)
+        length_bytes += manifest.length(index)
         end = index + 1
-        if end == run.stop or length_bytes + manifest.wire_length(end) > joined_bytes_max:
+        if end == run.stop or length_bytes + manifest.length(end) > joined_bytes_max:
             opener = partial(_open, store, manifest, range(first, end))
             pieces.append(Piece(length_bytes, opener))
             first, length_bytes = end, 0

@@ -38,7 +38,7 @@ class Unpacking:
         swarm, base = swarm_key_of(manifest.id), 0
         try:
             base = recipe_of(record).base
-            data = decode(record, manifest.wire_length(index), partial(self._read_base, swarm))
+            data = decode(record, manifest.length(index), partial(self._read_base, swarm))
             is_new = self._store.put(manifest.id, index, data)
         except IntegrityError as error:
             raise UnfitRecordError(error.message, is_patch=bool(base)) from None

@@ -314,13 +314,13 @@ class PackedSending:
         self, link: PeerLink, entry: _Waiting, run: range, form: int, record: KeptRecord | None
     ) -> None:
         manifest, action = entry.manifest, entry.action
-        total = manifest.wire_bytes(run) if record is None else record.length_bytes
+        total = manifest.run_bytes(run) if record is None else record.length_bytes
         header = ChunkHeader(
             TYPE_CHUNK, action.swarm, run.start, 0, total, action.role, 0, form, len(run) - 1
         )
         if record is not None:
             link.send_chunk(
-                header, lambda: record, -(-action.slices * total // manifest.wire_bytes(run))
+                header, lambda: record, -(-action.slices * total // manifest.run_bytes(run))
             )
         elif len(run) == 1:
             link.send_chunk(

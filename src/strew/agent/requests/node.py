@@ -98,16 +98,8 @@ class NodeRequests:
                     distrusting += not any(key in node.machine.trusts for key in keys)
             elif follows_current(node.follows):
                 may_activate = True
-        return CheckReport(
-            may_activate=may_activate,
-            distrusting=distrusting,
-            is_new=await self._is_new(reference, request),
-        )
-
-    async def _is_new(self, reference: str, request: CheckRequest) -> bool:
-        if not request.size_bytes or self._gossip.joined_index().present(name_of(reference)):
-            return False
-        return not await in_thread(self._store.has_alike, request.name, request.size_bytes)
+        has = await in_thread(self._store.listed_among, request.digests) if request.digests else ()
+        return CheckReport(may_activate=may_activate, distrusting=distrusting, has=tuple(has))
 
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
         trust = self._trusting.trust

@@ -180,7 +180,7 @@ class ImportRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     """How far that is. `artifact` is there when it is `done`, and `is_new` if it had to be read;
     `code`, `reason` and `hint` say why it `failed`. While it is read, it may spread as the
-    artifact `provisional`, whose chunks have the seals of its first reader or of `readers`.
+    artifact `provisional`, whose batches are signed by its first reader or by `readers`.
     `digest` is that of a container image. `left_out` has the first names in the paths of a model's
     files that were not selected. `warnings` name the patterns that matched nothing. `hub` is
     the hub from which a model is read. `outage` is the last error of a source that is being waited

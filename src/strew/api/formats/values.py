@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 
 from strew.api.formats.lifetimes import LifetimesReport
-from strew.content.digest import ArtifactId
+from strew.content.digest import DIGEST_BYTES, ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
 from strew.protocol.envelope import HISTORY_PATTERN, TAGS_PATTERN
@@ -20,7 +20,6 @@ from strew.protocol.publication import (
     SIGNATURES_MAX,
     ArtifactText,
     Count,
-    FileText,
     HoldingState,
     HostText,
     KeyIdText,
@@ -302,14 +301,18 @@ class VerificationReport(msgspec.Struct, frozen=True):
     state: Literal["verifying", "intact", "incomplete"]
 
 
-class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of POST /api/v1/names/{name}/{tag}: what is about to be pushed under that name. `name`
-    is that of the file or folder. `size_bytes` is the size of a single file, and otherwise 0."""
+CHECKED_DIGESTS_MAX = 512
 
-    size_bytes: Count
-    name: FileText
+DigestBytes = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
+
+
+class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of POST /api/v1/names/{name}/{tag}: what is about to be pushed under that name."""
+
     keys: Annotated[tuple[KeyIdText, ...], msgspec.Meta(max_length=SIGNATURES_MAX)] = ()
     """Keys that will sign it elsewhere; without any, the process that gets the request signs."""
+    digests: Annotated[tuple[DigestBytes, ...], msgspec.Meta(max_length=CHECKED_DIGESTS_MAX)] = ()
+    """Chunks that could be sent while the source is still read."""
 
 
 class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -320,9 +323,8 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     Saves asking for the list of all nodes."""
     distrusting: int = 0
     """How many nodes that follow the name are known to trust none of the keys that will sign it."""
-    is_new: bool = False
-    """Whether the process has nothing that may be another version of it. It then takes a
-    provisional upload."""
+    has: tuple[bool, ...] = ()
+    """For each of the `digests`, whether the process may have that chunk."""
 
 
 class PublicationEvent(msgspec.Struct, frozen=True):

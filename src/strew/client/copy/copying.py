@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -23,7 +23,7 @@ from strew.api.formats.error_codes import error_kind
 from strew.client.copy.introductions import Introductions
 from strew.client.copy.login.feeding import Feeder, Feeders
 from strew.client.copy.logins import Logins
-from strew.client.copy.messages import HostAddresses, Introduction
+from strew.client.copy.messages import Hashed, HostAddresses, Introduction
 from strew.client.copy.offer import Offer
 from strew.client.copy.order import Order
 from strew.client.copy.results import Sent, report, warn_of
@@ -48,6 +48,9 @@ from strew.protocol_number import MismatchError, require_protocol
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.tasks import Tasks, in_thread, together
+
+if TYPE_CHECKING:
+    from strew.client.tickets.ticket import Ticket
 
 DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 8
 """Descriptors for this process itself, and for each host: four for its shell, and two for a link,
@@ -135,7 +138,7 @@ class _Copying:
         self._introductions = Introductions()
         self._has_tunnel = False
         self._ordering = asyncio.Lock()
-        self._orders: dict[bool, bytes] = {}
+        self._orders: dict[str, bytes] = {}
         if (at_once := _hosts_at_once()) < self._unfinished:
             out.warn(f"file descriptors suffice for only {at_once} hosts at once (see 'ulimit -n')")
         self._seats = asyncio.Semaphore(at_once)
@@ -158,7 +161,7 @@ class _Copying:
                 await self._offer.keep_for_patches()
 
     async def _show_progress(self) -> None:
-        await self._order(has_node=False)  # it may be refused
+        await self._order()  # it may be refused
         manifest = (await self._offer.answers()).manifest
         with closing(self._out.progress()) as progress:
             try:
@@ -197,10 +200,7 @@ class _Copying:
         """Answer the events of strew on a host, and give those that need no answer. Raises the
         error that it reports."""
         tunnel, has_node, feeder = None, False, Feeder(self._feeders, host, session)
-
-        def introduce(introduction: Introduction) -> None:
-            session.send(frame(MESSAGES, msgspec.json.encode(introduction)))
-
+        introduce = partial(_tell, session)
         async with Tasks() as tasks, AsyncExitStack() as stack:
             stack.callback(self._introductions.on_left, host)
             while True:
@@ -222,7 +222,7 @@ class _Copying:
                         raise _WithoutNode(f"a node does not start there: {reason}")
                     case {"type": "ready"}:
                         has_node = host.needs_node = True
-                        tasks.start(self._answering(self._send_ticket, session))
+                        tasks.start(self._answering(partial(self._send_ticket, host), session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
                     case {"type": "cut-off"}:
@@ -255,20 +255,27 @@ class _Copying:
                 self._ended.set_exception(error)
 
     async def _feed(self, feeder: Feeder, session: Session) -> None:
-        session.send(await self._order(has_node=False))
+        session.send(await self._order())
         await feeder.run()
 
-    async def _send_ticket(self, session: Session) -> None:
-        order = await self._order(has_node=True)
-        self._offer.is_sending = True
+    async def _send_ticket(self, host: Host, session: Session) -> None:
+        """A host that lacks all may begin while the source is read, and hears of its end."""
+        offer = self._offer
+        early = await offer.early_ticket() if host.lacks_all else None
+        if early is None:
+            offer.growth.release()
+        order = await self._order(early or (await offer.shared()).ticket, is_early=bool(early))
+        offer.is_sending = True
         session.send(order)
+        if early is not None:
+            _tell(session, Hashed((await offer.shared()).manifest.id))
 
-    async def _order(self, *, has_node: bool) -> bytes:
-        ticket = (await self._offer.shared()).ticket.text if has_node else ""
+    async def _order(self, ticket: Ticket | None = None, *, is_early: bool = False) -> bytes:
+        text = ticket.text if ticket is not None else ""
         async with self._ordering:
-            if has_node not in self._orders:
-                self._orders[has_node] = await _order_for(self._request, self._offer, ticket)
-        return self._orders[has_node]
+            if text not in self._orders:
+                self._orders[text] = await _order_for(self._request, self._offer, text, is_early)
+        return self._orders[text]
 
     async def _bring(self, host: Host, session: Session) -> None:
         try:
@@ -277,7 +284,7 @@ class _Copying:
             raise _WithoutNode(error) from None
 
     async def _tunnel_for(self, host: Host, session: Session) -> SenderEnd:
-        source = await self._offer.shared()
+        source = await self._offer.node()
         if not self._has_tunnel:
             self._has_tunnel = True
             program = os.path.basename(self._request.shell.launcher.program)
@@ -306,6 +313,10 @@ class _Copying:
 _UPDATE: Final = "install the same version of strew on all hosts"
 
 
+def _tell(session: Session, message: Introduction | Hashed) -> None:
+    session.send(frame(MESSAGES, msgspec.json.encode(message)))
+
+
 async def _outcome_in(events: AsyncIterator[dict[str, Any]]) -> Downloaded:
     while (event := await anext(events)).get("type") != "fetched":
         pass
@@ -320,7 +331,7 @@ def _read(event: dict[str, Any], kind: type[_T]) -> _T:
         raise ProtocolError(f"cannot read its answer: {error}", hint=_UPDATE) from None
 
 
-async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
+async def _order_for(request: Copy, offer: Offer, ticket: str, is_early: bool) -> bytes:
     """The line that each host gets. Raises DiskError if the source has gone."""
     (name, is_tree, source), push = await offer.described(), request.share.push
     rules = replace(
@@ -329,7 +340,10 @@ async def _order_for(request: Copy, offer: Offer, ticket: str) -> bytes:
         replaces=request.replace,
         owners="all" if push.kept.owners else request.rules.owners,
     )
-    if ticket:
+    if is_early:  # what is left out is not known yet, so a target that appears loses nothing
+        unfinished = await in_thread(offer.unfinished_for_nodes)
+        rules = replace(rules, spared=(b"",), unfinished=unfinished)
+    elif ticket:
         answers = await offer.answers()
         unfinished = await in_thread(offer.unfinished_for_nodes)
         rules = replace(rules, spared=tuple(answers.spared), unfinished=unfinished)

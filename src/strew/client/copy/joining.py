@@ -20,7 +20,7 @@ import msgspec
 
 from strew.agent.process import Process
 from strew.api.client.client import Clients
-from strew.client.copy.messages import HostAddresses, Introduction
+from strew.client.copy.messages import Hashed, HostAddresses, Introduction
 from strew.client.copy.tunnel import HostEnd
 from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import (
@@ -29,6 +29,7 @@ from strew.client.tickets.fleet import (
     first_to_accept,
     hosts_of,
     joined,
+    manifest_from,
     reach_at_once,
     reach_member,
 )
@@ -63,15 +64,22 @@ class Joining:
         self._rank: int | None = None
         """How many hosts were cut off before this one; None unless it is cut off."""
         self._meeting: asyncio.Task[None] | None = None
+        self._hashed: asyncio.Queue[ArtifactId] = asyncio.Queue()
+        self._artifact = ArtifactId("")
+        """The artifact that is being downloaded."""
 
     def on_message(self, message: bytes) -> None:
         """Take a message of the sender. Raises ProtocolError if it is damaged."""
         try:
-            self._introductions.put_nowait(msgspec.json.decode(message, type=Introduction))
+            told = msgspec.json.decode(message, type=Introduction | Hashed)
         except msgspec.DecodeError:
             raise ProtocolError(
                 "cannot read a message of 'strew cp'", hint="install the same version on all hosts"
             ) from None
+        if isinstance(told, Hashed):
+            self._hashed.put_nowait(told.artifact)
+        else:
+            self._introductions.put_nowait(told)
 
     @asynccontextmanager
     async def joined(
@@ -81,7 +89,20 @@ class Joining:
         other hosts."""
         reach = partial(self._reach, fetches=fetches)
         async with joined(ticket, settings, port, reach) as (fleet, manifest):
-            yield replace(fleet, escort=partial(self._escort, manifest.id)), manifest
+            self._artifact = manifest.id
+            yield replace(fleet, escort=self._escort, final=partial(self._final, fleet)), manifest
+
+    async def _final(self, fleet: TicketFleet, process: Process) -> Manifest:
+        """Wait until the sender has read its source, and get the whole manifest. Raises
+        UnavailableError and IntegrityError."""
+        artifact = await self._hashed.get()
+        assert fleet.sharer is not None
+        reached = await reach_member([fleet.sharer], artifact, process.clients)
+        if not isinstance(reached, Contact):
+            reached = await self._through_tunnel(artifact, process.clients)
+        manifest = await manifest_from(reached, artifact)
+        fleet.confinement.artifact = self._artifact = artifact
+        return manifest
 
     async def settled(self) -> None:
         """Wait until the sender has been told whether this host reaches others."""
@@ -98,8 +119,11 @@ class Joining:
             others = [address for node in introduction.nodes for address in node.addresses]
             if contact := await reach_at_once(others, ticket.artifact, clients):
                 return contact
+        return await self._through_tunnel(ticket.artifact, clients)
+
+    async def _through_tunnel(self, artifact: ArtifactId, clients: Clients) -> Contact:
         tunnel = await self._tunnel.address()
-        reached = await reach_member([tunnel], ticket.artifact, clients)
+        reached = await reach_member([tunnel], artifact, clients)
         if isinstance(reached, Contact):
             return reached._replace(is_tunnel=True)
         cause = reached.message.replace(str(tunnel), tunnel.host)  # each host has another port
@@ -110,20 +134,20 @@ class Joining:
         )
 
     @asynccontextmanager
-    async def _escort(self, artifact: ArtifactId, process: Process) -> AsyncIterator[None]:
+    async def _escort(self, process: Process) -> AsyncIterator[None]:
         process.port.tunnels = self._tunnel.tunnels
         async with Tasks() as tasks:
-            self._meeting = tasks.start(self._meet(artifact, process))
+            self._meeting = tasks.start(self._meet(process))
             if self._rank is not None:
                 stalled_s = STALLED_S + math.log2(max(1, self._rank))
-                tasks.start(self._stand_by(artifact, process, stalled_s))
+                tasks.start(self._stand_by(process, stalled_s))
             yield
 
-    async def _meet(self, artifact: ArtifactId, process: Process) -> None:
+    async def _meet(self, process: Process) -> None:
         """Announce the node, and try whether it reaches another host. Without the sender's gossip
         it may not know of any, so it links to that one."""
         until_s = process.now() + SERVING_WITHIN_S
-        while artifact not in process.swarms and process.now() < until_s:
+        while self._artifact not in process.swarms and process.now() < until_s:
             await asyncio.sleep(SERVING_LOOK_EVERY_S)
         listen = Address(*process.address)
         self._out.event(
@@ -142,13 +166,13 @@ class Joining:
         if met is not None and self._tunnel.tunnels:
             process.driver.carry_out([Dial(*met)])
 
-    async def _stand_by(self, artifact: ArtifactId, process: Process, stalled_s: float) -> Never:
+    async def _stand_by(self, process: Process, stalled_s: float) -> Never:
         """Link to the sender through the tunnel whenever the download stands still."""
         had_chunks, since_s = None, process.now()
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
-            transfer = process.artifacts.running.get(artifact)
-            have_chunks = process.swarms.traffic(artifact).get("have_chunks")
+            transfer = process.artifacts.running.get(self._artifact)
+            have_chunks = process.swarms.traffic(self._artifact).get("have_chunks")
             if transfer is None or transfer.stage != "fetching" or have_chunks != had_chunks:
                 had_chunks, since_s = have_chunks, process.now()
             elif process.now() - since_s >= stalled_s:

@@ -6,7 +6,7 @@ import msgspec
 
 from strew.client.tickets.ticket import HOSTS_MAX
 from strew.content.reference import Address
-from strew.protocol.publication import HostText, Port
+from strew.protocol.publication import ArtifactText, HostText, Port
 
 
 class HostAddresses(msgspec.Struct, frozen=True):
@@ -20,7 +20,13 @@ class HostAddresses(msgspec.Struct, frozen=True):
         return [Address(host, self.port) for host in self.hosts]
 
 
-class Introduction(msgspec.Struct, frozen=True):
+class Hashed(msgspec.Struct, frozen=True, tag=True):
+    """The source has been read. This is the final artifact of the host's provisional one."""
+
+    artifact: ArtifactText
+
+
+class Introduction(msgspec.Struct, frozen=True, tag=True):
     """The answer to `cut-off` and to `serving`. `rank` counts the hosts that were cut off before
     this one."""
 

@@ -1,5 +1,6 @@
 """The source of a copy, as the sender offers it: to the logins once it is read, and by a node once
-a host needs one. A source that is no path needs the node from the start."""
+a host needs one, which may be during the reading. A source that is no path needs the node from the
+start."""
 
 from __future__ import annotations
 
@@ -15,6 +16,7 @@ from strew.client.copy.source import Source, stamp_for
 from strew.client.loading import lean_aiohttp, without_collection
 from strew.client.output.listener import Listener, run_with_progress
 from strew.client.output.text import counted, first_few
+from strew.client.push.growth import Growth, Receiver
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import subject_of_share, update_last_push
 from strew.client.push.local_input import tell_of_reading, warn_of_unfinished, without_own_folders
@@ -32,7 +34,8 @@ from strew.store.system.textfile import expanded
 from strew.tasks import in_thread, together
 
 if TYPE_CHECKING:
-    from strew.client.share import Shared
+    from strew.client.share import Shared, Sharer
+    from strew.client.tickets.ticket import Ticket
 
 ATTEMPTS_MAX = 10
 """Each attempt logs in at the hosts again."""
@@ -44,6 +47,22 @@ _WHY_NOT_COPIED = {
     SPECIAL: "cannot travel, as FIFOs, sockets and devices do not",
     RESERVED: "strew takes for its own hidden files",
 }
+
+
+class _EmptyHosts(Receiver):
+    """The hosts that have nothing at their targets. Only the whole manifest tells the others what
+    they lack."""
+
+    is_planned = True
+
+    def __init__(self, sharer: Sharer, ticket: asyncio.Future[Ticket]) -> None:
+        self._sharer, self._ticket = sharer, ticket
+
+    async def begin(self, manifest: Manifest) -> None:
+        process = self._sharer.process
+        process.artifacts.hold(manifest.id)
+        await process.priorities.set(manifest.id, is_background=False, pack=process.settings.pack)
+        self._ticket.set_result(self._sharer.ticket_for(manifest))
 
 
 class Offer:
@@ -79,6 +98,9 @@ class Offer:
         self._listed: asyncio.Future[tuple[int, int]] = loop.create_future()
         self._answers: asyncio.Future[Answers] = loop.create_future()
         self._shared: asyncio.Future[Shared] = loop.create_future()
+        self.growth = Growth()
+        self._early: asyncio.Future[Ticket] = loop.create_future()
+        self._sharer: Sharer | None = None
 
     async def listed(self) -> tuple[int, int]:
         """The number of entries and their bytes, which are known before a path is read."""
@@ -90,6 +112,16 @@ class Offer:
     async def shared(self) -> Shared:
         self.needs_node.set()
         return await asyncio.shield(self._shared)
+
+    async def early_ticket(self) -> Ticket | None:
+        """The ticket of the provisional artifact; None if the source is read by then."""
+        self.needs_node.set()
+        await asyncio.wait((self._early, self._answers), return_when=asyncio.FIRST_COMPLETED)
+        return None if self._answers.done() else self._early.result()
+
+    async def node(self) -> Sharer | Shared:
+        """The node of this machine, for a host that has got a ticket."""
+        return self._sharer or await self.shared()
 
     async def described(self) -> tuple[str, bool, Source | None]:
         """The name, whether it is that of a folder, and what identifies a path on a host."""
@@ -118,18 +150,34 @@ class Offer:
 
     async def run(self) -> None:
         """Offer the source until cancelled. Raises StrewError if it cannot be read, or changes."""
-        await together([self._load_node(), *([self._read()] if self.path is not None else [])])
-        from strew.client.share import shared
+        await together([self._share(), *([self._read()] if self.path is not None else [])])
 
-        sharing = shared(self.share, self._settings, self._out, self._files, self._within_s)
-        async with sharing as source:
-            if not self._answers.done():
-                self.manifest, store = source.manifest, source.process.store
-                read_chunk = partial(store.read, source.manifest.id)
-                self._listed.set_result((len(source.manifest.entries), source.manifest.size_bytes))
-                self._answers.set_result(Answers(source.manifest, read_chunk))
-            self._shared.set_result(source)
-            await self._watch(source)
+    async def _share(self) -> None:
+        try:
+            await self._load_node()
+            from strew.client.share import shared
+
+            reading = self._send_while_read if self.path is not None else None
+            sharing = shared(self.share, self._settings, self._out, reading, self._within_s)
+            async with sharing as source:
+                if not self._answers.done():
+                    self.manifest, store = source.manifest, source.process.store
+                    read_chunk = partial(store.read, source.manifest.id)
+                    entries = len(source.manifest.entries)
+                    self._listed.set_result((entries, source.manifest.size_bytes))
+                    self._answers.set_result(Answers(source.manifest, read_chunk))
+                self._shared.set_result(source)
+                await self._watch(source)
+        finally:
+            self.growth.release()  # else the reading could not be cancelled
+
+    async def _send_while_read(self, sharer: Sharer) -> SourceInUse:
+        self._sharer = sharer
+        if await self.growth.pays():
+            await self.growth.send(sharer.process, _EmptyHosts(sharer, self._early))
+        await self.answers()
+        assert self._files is not None
+        return self._files
 
     async def _load_node(self) -> None:
         if self.path is not None:
@@ -153,8 +201,10 @@ class Offer:
             raise
         finally:
             count()
-            self.sent_bytes += counts[0]
-            self.saved_bytes += counts[1]
+            early = self.growth.manifest
+            before = source.process.swarms.traffic(early.id) if early is not None else {}
+            self.sent_bytes += counts[0] + before.get("sent_bytes", 0)
+            self.saved_bytes += counts[1] + before.get("sent_saved_bytes", 0)
 
     async def _read(self) -> None:
         assert self.path is not None
@@ -162,8 +212,11 @@ class Offer:
         files = await in_thread(self._list) if self._files is None else self._files
         self._files = files
         self._listed.set_result((len(files.scanned.entries), files.scanned.size_bytes))
+        grows = is_first and self._settings.pack != "always" and self.share.push.base is None
+        read = partial(files.read, watch=self.growth.watch if grows else None)
         with closing(out.progress()) as progress:
-            await run_with_progress(files.read, progress, path.name, "reading")
+            await run_with_progress(read, progress, path.name, "reading")
+        self.growth.end()
         self._unfinished_when_read = await in_thread(files.unfinished)
         self.manifest, known = files.manifest, files.known
         if is_first:

@@ -36,6 +36,8 @@ class Host(Awaited):
     notes: tuple[str, ...] = ()
     """The warnings about the host: those of this machine, and those of its `outcome`."""
     needs_node: bool = False
+    lacks_all: bool = False
+    """Whether it has said that nothing is at its target."""
     lacks_bundle: bool = False
     """Whether a node there would need the bundle first."""
     can_run_node: bool = True
@@ -65,6 +67,7 @@ class Host(Awaited):
     def start_again(self) -> None:
         """Forget an attempt that the sender has ended."""
         self.needs_node, self.has_met, self.told_of = False, None, []
+        self.lacks_all = False
         self.has_arrived.clear()
 
     def warn(self, text: str) -> None:

@@ -128,7 +128,7 @@ async def download_locked(ready: LockedJob, out: Listener) -> AsyncIterator[Down
                     )
                 yield outcome
         finally:
-            await uninterrupted(_close(store, settings.data, at))
+            await uninterrupted(_close(store, method, at))
 
 
 def target_of(job: Job) -> TargetPaths:
@@ -141,13 +141,15 @@ def target_of(job: Job) -> TargetPaths:
         return TargetPaths.of(job.target, is_tree=job.method.manifest.is_tree)
 
 
-async def _close(store: DiskStore, data: Path | None, at: TargetPaths | None) -> None:
+async def _close(store: DiskStore, method: DownloadMethod[Any], at: TargetPaths | None) -> None:
     """Close the store of a download, and delete what cannot be resumed, or has no chunk."""
+    data = method.access.settings.data
 
     def abandon_useless() -> None:
         for stored in store.artifacts():
             if stored.state == "partial" and (
-                not stored.have_chunks or store.manifest(stored.artifact).is_provisional
+                not stored.have_chunks
+                or (store.manifest(stored.artifact).is_provisional and not method.keeps_provisional)
             ):
                 store.abandon(stored.artifact)
 
@@ -218,7 +220,7 @@ def _outcome(
     received = method.received(
         Received(transfer.fetched_bytes, transfer.fetched_origin_bytes, transfer.saved_bytes)
     )
-    fetched_bytes = min(received.size_bytes, size_bytes)  # provisional chunks carry a signature
+    fetched_bytes = min(received.size_bytes, size_bytes)  # provisional chunks may be in vain
     return Downloaded(
         artifact=method.published(transfer.manifest).id,
         path=str(transfer.finished.result()),

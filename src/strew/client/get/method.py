@@ -10,10 +10,11 @@ A method imports its engine when the download begins: the help and a dry run nee
 
 from __future__ import annotations
 
+import asyncio
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Never, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, Never, TypeVar
 
 from msgspec import Struct
 
@@ -25,6 +26,7 @@ from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.selection import Selection
+from strew.tasks import Tasks
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.running.holds import Place, Wish
@@ -38,6 +40,8 @@ POLL_S = 0.1
 
 Show = Callable[["Transfer"], None]
 """Shows the progress of a transfer. Raises the error of one that cannot go on."""
+
+_T = TypeVar("_T")
 
 Engine = TypeVar("Engine")
 """What runs the state machine of a download (strew.lifecycle), such as a node."""
@@ -66,6 +70,9 @@ class DownloadMethod(Struct, Generic[Engine], frozen=True, kw_only=True):
     wanted."""
     source_at_target: str = ""
     """The real path of the target, if that is the source itself. Nothing is downloaded then."""
+    keeps_provisional: ClassVar[bool] = False
+    """Whether an interrupted provisional download stays. The next one must then wait for its final
+    manifest, with which it can take the chunks."""
 
     # --- before the download ---------------------------------------------------------------------
 
@@ -124,6 +131,17 @@ class DownloadMethod(Struct, Generic[Engine], frozen=True, kw_only=True):
     def published(self, downloaded: Manifest) -> Manifest:
         """Return the manifest that the fleet knows the files by. It knows no excerpt."""
         return downloaded
+
+
+async def while_provisional(final: Coroutine[Any, Any, _T], wish: Wish, show: Show) -> _T:
+    """Wait for what names the final artifact, and show the provisional download meanwhile. Raises
+    the error of either."""
+    async with Tasks() as tasks:
+        waiting = tasks.submit(final)
+        while not (await asyncio.wait({waiting}, timeout=POLL_S))[0]:
+            show(wish.transfer)
+            wish.transfer.raise_if_failed()
+    return waiting.result()
 
 
 def want(artifacts: Artifacts, manifest: Manifest, target: Place, **terms: Any) -> Wish:

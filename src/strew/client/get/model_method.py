@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.get.method import POLL_S, Show, want
+from strew.client.get.method import Show, want, while_provisional
 from strew.client.get.request import Get, target_for
 from strew.client.get.swarm_methods import SwarmMethod
 from strew.client.machine.data_folders import is_local
@@ -26,6 +25,7 @@ from strew.tasks import Tasks, in_thread
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.running.holds import Place, Wish
+    from strew.agent.artifacts.running.transfer import Transfer
     from strew.agent.process import Process
 
 
@@ -58,15 +58,14 @@ class ModelMethod(SwarmMethod, frozen=True, kw_only=True):
         wish = wish_for(self.manifest)
         if not self.manifest.is_provisional:
             return wish
-        early = wish.transfer
-        async with Tasks() as tasks:
-            reading = tasks.submit(self.model.finish())
-            while not (await asyncio.wait({reading}, timeout=POLL_S))[0]:
-                for key in set(self.model.report.readers) - early.reader_keys:
-                    agent.feeds.accept_reader(early, key)
-                show(early)
-                early.raise_if_failed()
-        raw = await self.model.client.manifest(reading.result())
+
+        def look(early: Transfer) -> None:
+            for key in set(self.model.report.readers) - early.reader_keys:
+                agent.feeds.accept_reader(early, key)
+            show(early)
+
+        artifact = await while_provisional(self.model.finish(), wish, look)
+        raw = await self.model.client.manifest(artifact)
         return wish_for(await in_thread(Manifest.parse, raw), converts=wish)
 
 

@@ -6,15 +6,16 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from msgspec import DecodeError, json, structs
 
 from strew.api.formats.places import SOURCE_HEADER, signature_of, signature_text
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.get.method import Show, want
+from strew.client.get.method import Show, want, while_provisional
 from strew.client.get.request import Get, target_for
 from strew.client.get.swarm_methods import SwarmMethod
 from strew.client.output.listener import Listener
@@ -45,6 +46,7 @@ class TicketMethod(SwarmMethod, frozen=True, kw_only=True):
     """Downloads as a member of the fleet of a ticket."""
 
     fleet: TicketFleet
+    keeps_provisional: ClassVar[bool] = True
 
     @classmethod
     def of(cls, fleet: TicketFleet, manifest: Manifest, own: Settings) -> TicketMethod:
@@ -75,9 +77,14 @@ class TicketMethod(SwarmMethod, frozen=True, kw_only=True):
             yield agent
 
     async def wish(self, agent: Process, target: Place, show: Show) -> Wish:
-        agent.artifacts.hold(self.manifest.id)  # else whoever withdraws the name has it deleted
         # gossip may know the sharer by another address
-        return want(agent.artifacts, self.manifest, target, sources=self.access.settings.at)
+        wish_for = partial(want, agent.artifacts, target=target, sources=self.access.settings.at)
+        manifest, early = self.manifest, None
+        if manifest.is_provisional and self.fleet.final is not None:
+            early = wish_for(manifest)
+            manifest = await while_provisional(self.fleet.final(agent), early, show)
+        agent.artifacts.hold(manifest.id)  # else whoever withdraws the name has it deleted
+        return wish_for(manifest, converts=early)
 
     def _unreached(self) -> UnavailableError:
         return UnavailableError(

@@ -1,10 +1,9 @@
 """Where a push publishes its name, and how its steps outlast an outage of the tracker."""
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -17,7 +16,6 @@ from strew.client.fleet import waiting
 from strew.client.fleet.patience import no_answer
 from strew.client.fleet.waiting import ONCE, Retry, retrying
 from strew.client.output.listener import Listener
-from strew.content.paths import display_name
 from strew.content.reference import Name
 from strew.errors import DeniedError, StrewError
 from strew.limits.backoff import Backoff
@@ -84,16 +82,10 @@ class PushDestination(msgspec.Struct, frozen=True):
             await check_name(self.tracker, self.name, None)
 
 
-async def check(
-    client: NodeClient, name: Name, path: Path, size_bytes: int, signatory: Signatory | None
+async def check_name(
+    client: NodeClient, name: Name, signatory: Signatory | None, digests: Sequence[bytes] = ()
 ) -> CheckReport:
-    """Ask whether a file or folder may be pushed under that name, before any of it is read; see
-    CheckRequest. Raises DeniedError or UnavailableError."""
+    """Ask whether a name may be published, before any file is read; see CheckRequest. Raises
+    DeniedError or UnavailableError."""
     keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
-    request = CheckRequest(size_bytes, display_name(path.name), keys)
-    return await client.check(name, request)
-
-
-async def check_name(client: NodeClient, name: Name, signatory: Signatory | None) -> CheckReport:
-    """Ask whether a name may be published, whatever its files are. Raises what `check` raises."""
-    return await check(client, name, Path(name.name), 0, signatory)
+    return await client.check(name, CheckRequest(keys, tuple(digests)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -19,6 +19,7 @@ from strew.client.machine.state_folder import state_folder
 from strew.client.machine.temp_folder import BLOCK_BYTES, spool
 from strew.client.output.listener import Listener, run_with_progress
 from strew.client.output.text import counted
+from strew.client.push.growth import Growth
 from strew.client.push.request import Push
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -27,12 +28,13 @@ from strew.settings.config import default_data_folder
 from strew.settings.settings import Settings
 from strew.store.ingest.own_folders import OwnFolders
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
-from strew.tasks import Step, in_thread, stoppable
+from strew.tasks import Step, Tasks, in_thread, stoppable
 
 if TYPE_CHECKING:
     from strew.store.disk import DiskStore
     from strew.store.ingest.in_use import SourceInUse
     from strew.store.ingest.known import KnownDigests
+    from strew.store.values import ProgressCallback
 
 
 class LocalInput(msgspec.Struct, frozen=True):
@@ -53,38 +55,57 @@ def without_own_folders(kept: KeptAttributes, settings: Settings) -> KeptAttribu
 
 
 @asynccontextmanager
+async def source_store(folder: Path) -> AsyncIterator[DiskStore]:
+    """Open the temporary store that serves a source. Raises DiskError."""
+    with without_collection():
+        from strew.store.disk import DiskStore
+
+    store = DiskStore(folder)
+    try:
+        yield store
+    finally:
+        await in_thread(store.close)
+
+
+@asynccontextmanager
 async def ingested(
     path: Path,
-    folder: Path,
+    store: DiskStore,
     out: Listener,
     kept: KeptAttributes = PLAIN,
     read: SourceInUse | None = None,
     known: KnownDigests | None = None,
+    meanwhile: Callable[[Growth], Awaitable[None]] | None = None,
 ) -> AsyncIterator[LocalInput]:
-    """Cut and hash a file or folder, into a store in `folder`, unless it is `read` already. Raises
-    UsageError, InputChangedError, NotFoundError or DiskError."""
-    with without_collection():
-        from strew.store.disk import DiskStore
-        from strew.store.ingest.writers import still_written
+    """Cut and hash a file or folder into a store, unless it is `read` already. `meanwhile` may send
+    it, if that pays. Raises UsageError, InputChangedError, NotFoundError or DiskError."""
+    from strew.store.ingest.writers import still_written
 
-    store, unfinished = DiskStore(folder), list[str]()
-    progress = out.progress()
+    unfinished, growth, progress = list[str](), Growth(), out.progress()
+
+    def ingest(step: ProgressCallback) -> Manifest:
+        return store.ingest(
+            path,
+            on_progress=step,
+            kept=kept,
+            known=known,
+            on_listed=lambda source: unfinished.extend(still_written(source)),
+            watch=growth.watch if meanwhile is not None else None,
+        )
+
     try:
         if read is not None:
             manifest = await in_thread(store.add_source, read.scanned, read.manifest)
         else:
-            manifest = await run_with_progress(
-                lambda step: store.ingest(
-                    path,
-                    on_progress=step,
-                    kept=kept,
-                    known=known,
-                    on_listed=lambda source: unfinished.extend(still_written(source)),
-                ),
-                progress,
-                path.name,
-                "reading",
-            )
+            async with Tasks() as tasks:
+                reading = tasks.submit(run_with_progress(ingest, progress, path.name, "reading"))
+                reading.add_done_callback(lambda _: growth.end())
+                try:
+                    if meanwhile is not None and await growth.pays():
+                        await meanwhile(growth)
+                finally:
+                    growth.end()
+                manifest = await reading
         store.unpin(manifest.id)  # only the origin pins the artifact
         progress.close()
         if read is None:
@@ -101,7 +122,6 @@ async def ingested(
         raise
     finally:
         progress.close()
-        await in_thread(store.close)
 
 
 async def tell_of_reading(

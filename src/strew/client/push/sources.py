@@ -2,29 +2,33 @@
 
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import aclosing, asynccontextmanager, closing
 from functools import partial
-from pathlib import Path
 
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import bound
-from strew.api.formats.values import CheckReport, PriorityRequest
+from strew.api.formats.values import PriorityRequest
 from strew.client.deadlines import Deadline
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.temp_folder import size_of_input, temporary_folder
 from strew.client.output.listener import Listener
-from strew.client.push.destination import PushDestination, check, check_name
-from strew.client.push.head_start import LARGE_BYTES, single_file_bytes, upload_unhashed
+from strew.client.push.destination import PushDestination, check_name
+from strew.client.push.growing_upload import upload_growing
 from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
-from strew.client.push.local_input import LocalInput, ingested, spool_input, without_own_folders
+from strew.client.push.local_input import (
+    LocalInput,
+    ingested,
+    source_store,
+    spool_input,
+    without_own_folders,
+)
 from strew.client.push.notice import UploadNotice
 from strew.client.push.request import Push
 from strew.client.push.tracker_steps import Deliver, Delivered
 from strew.client.push.unfinished import require_not_shorter
-from strew.client.push.upload import is_intact_at, upload
+from strew.client.push.upload import PublishingNode, is_intact_at, upload
 from strew.client.remote_sources import Import
-from strew.client.source_addresses import name_in
 from strew.content.digest import ArtifactId
 from strew.content.image import Image
 from strew.content.reference import Name
@@ -32,7 +36,7 @@ from strew.errors import NotFoundError
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
 from strew.store.system.textfile import expanded
-from strew.tasks import Tasks, in_detached_thread
+from strew.tasks import in_detached_thread
 
 
 async def deliver_stored(
@@ -63,8 +67,7 @@ async def deliver_address(
     notice: UploadNotice,
 ) -> Delivered:
     """Have the tracker read the artifact from an address, and spread it meanwhile."""
-    path = Path(request.file_name or name_in(address))
-    await check(tracker, notice.name, path, 0, signatory)
+    await check_name(tracker, notice.name, signatory)
     read = Import(
         tracker,
         address,
@@ -123,11 +126,7 @@ async def local_source(
 ) -> AsyncIterator[Deliver]:
     """Read a path or standard input, which can be uploaded while the context is open."""
     tracker, name, signatory, out = to.tracker, to.name, to.signatory, to.out
-
-    async def allowed(path: Path, size_bytes: int) -> CheckReport:
-        ask = partial(check, tracker, name, path, size_bytes, signatory)
-        return await retrying(ask, *to.restarts())
-
+    await retrying(partial(check_name, tracker, name, signatory), *to.restarts())
     source = request.source
     need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
     with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
@@ -138,27 +137,26 @@ async def local_source(
             )
         else:
             path, known = folder / "input" / name.name.rpartition("/")[2], None
-            await allowed(path, 0)
             await spool_input(source, path, request, settings)
         kept = await in_detached_thread(without_own_folders, request.kept, settings)
-        size_bytes = await in_detached_thread(single_file_bytes, path)
-        checked = await allowed(path.absolute(), size_bytes)
         priority = PriorityRequest(request.background, settings.pack)
         notice = UploadNotice(bound(tracker), name, signatory, priority)
-        async with Tasks() as early:
-            if checked.is_new and size_bytes >= LARGE_BYTES:
-                early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
-            async with ingested(path, folder / "store", out, kept, known=known) as ingest:
-                await early.aclose()
+        async with (
+            source_store(folder / "store") as store,
+            aclosing(PublishingNode(settings, store)) as node,
+        ):
+            # patches against a given base are worth more than an early start
+            early = partial(upload_growing, node, notice, to) if request.base is None else None
+            async with ingested(path, store, out, kept, known=known, meanwhile=early) as ingest:
                 if ingest.unfinished:
                     require = partial(require_not_shorter, tracker, name, ingest)
                     await retrying(require, *to.restarts())
                 async with last_push(settings, name.name, ingest, request, kept) as last:
-                    yield partial(_deliver_local, settings, ingest, last, notice.given_s, out)
+                    yield partial(_deliver_local, node, ingest, last, notice.given_s, out)
 
 
 async def _deliver_local(
-    settings: Settings,
+    node: PublishingNode,
     source: LocalInput,
     last: LastPush,
     begun_s: float | None,
@@ -166,8 +164,8 @@ async def _deliver_local(
     tracker: NodeClient,
     notice: UploadNotice,
 ) -> Delivered:
-    """Upload the artifact from this machine. `begun_s` is when the file began to travel unhashed
-    (`head_start`), by the event loop's clock."""
-    uploaded = await upload(settings, tracker, source, out, notice, last)
+    """Upload the artifact from this machine. `begun_s` is when it began to travel while it was
+    read, by the event loop's clock."""
+    uploaded = await upload(node, tracker, source, out, notice, last)
     notice.given_s = begun_s or notice.given_s
     return Delivered(source.manifest.id, source.manifest.raw, *uploaded)

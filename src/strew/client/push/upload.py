@@ -13,8 +13,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -85,8 +83,44 @@ class Uploaded(NamedTuple):
     saved_bytes: int = 0
 
 
+class PublishingNode:
+    """A temporary node from which an origin can download what a store has. It starts when it is
+    needed, and again after `aclose`."""
+
+    def __init__(self, settings: Settings, store: DiskStore) -> None:
+        self._settings, self._store = settings, store
+        self._stack = contextlib.AsyncExitStack()
+        self._running: tuple[Address, Process] | None = None
+
+    async def towards(self, origin: Address) -> Process:
+        """The node for an origin. Raises DeniedError if this machine gets no certificate there."""
+        if self._running is None or self._running[0] != origin:
+            await self.aclose()
+            self._running = origin, await self._start(origin)
+        return self._running[1]
+
+    async def _start(self, origin: Address) -> Process:
+        with without_collection():
+            from strew.agent.roles.guest import open_guest
+
+        settings = msgspec.structs.replace(self._settings, listen=listen_towards(origin))
+        at = settings.at if origin in settings.at else (origin,)  # a node has named it
+        keyring = keyring_for(settings, *at)
+        if not await keyring.certify(origin):
+            raise needs_publish_token(UPLOADING)
+        node = await self._stack.enter_async_context(open_guest(settings, self._store, keyring))
+        # if the origin is elsewhere, nodes of this machine download from this process
+        node.port.exempts_own_machine = node.buckets.up.limited and await _is_elsewhere(origin)
+        return node
+
+    async def aclose(self) -> None:
+        """Stop the node, if it runs."""
+        self._running = None
+        await self._stack.aclose()
+
+
 async def upload(
-    settings: Settings,
+    node: PublishingNode,
     client: NodeClient,
     source: LocalInput,
     out: Listener,
@@ -112,7 +146,9 @@ async def upload(
     await notice.before_sending(manifest.id)
     progress = out.progress()
     try:
-        async with publishing_process(settings, client, source.store) as agent:
+        async with contextlib.aclosing(node):
+            agent = await node.towards(client.address)
+            agent.artifacts.serve(manifest, origin=False)
             warn_of_node_certificate(agent, out)
             if last_push is not None:
                 last_push.attach(agent.packs)
@@ -133,26 +169,6 @@ async def upload(
         progress.close()
 
 
-@asynccontextmanager
-async def publishing_process(
-    settings: Settings, client: NodeClient, store: DiskStore
-) -> AsyncIterator[Process]:
-    """A temporary node from which the origin can download what a store has."""
-    with without_collection():
-        from strew.agent.roles.guest import open_guest
-
-    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address))
-    at = settings.at if client.address in settings.at else (client.address,)  # a node has named it
-    keyring = keyring_for(settings, *at)
-    if not await keyring.certify(client.address):
-        raise needs_publish_token(UPLOADING)
-    async with open_guest(settings, store, keyring) as agent:
-        # if the origin is elsewhere, nodes of this machine download from this process
-        is_limited = agent.buckets.up.limited
-        agent.port.exempts_own_machine = is_limited and await is_elsewhere(client.address)
-        yield agent
-
-
 async def is_intact_at(
     client: NodeClient, artifact: ArtifactId, size_bytes: int, name: Name, out: Listener
 ) -> bool:
@@ -165,7 +181,7 @@ async def is_intact_at(
     return state == "intact"
 
 
-async def is_elsewhere(origin: Address) -> bool:
+async def _is_elsewhere(origin: Address) -> bool:
     """Whether an origin is known to be on another machine."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(*origin, type=socket.SOCK_STREAM)

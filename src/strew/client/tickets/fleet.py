@@ -12,7 +12,7 @@ import asyncio
 import os
 import secrets
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -92,6 +92,8 @@ class TicketFleet:
     seeds: tuple[Address, ...] = ()
     escort: Callable[[Process], AbstractAsyncContextManager[object]] = nullcontext
     """A context that is open while the node runs."""
+    final: Callable[[Process], Coroutine[None, None, Manifest]] | None = None
+    """Waits for the final manifest, if the ticket is that of a provisional artifact."""
 
     @asynccontextmanager
     async def node(self, store: DiskStore) -> AsyncIterator[Process]:
@@ -189,17 +191,25 @@ async def joined(
         clients = Clients(Negotiator(keyring))
         clients.open()
         try:
-            sharer, raw, is_tunnel = await reach(ticket, clients)
+            sharer, _, is_tunnel = contact = await reach(ticket, clients)
         finally:
             await clients.close()
-        manifest = await in_thread(Manifest.parse, raw)
-        if manifest.id != ticket.artifact:
-            raise IntegrityError(f"{sharer} sent the manifest of another artifact")
+        manifest = await manifest_from(contact, ticket.artifact)
         if is_loopback(sharer) and not is_tunnel:
             listen = listen_towards(sharer)._replace(port=port)
         settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
-        confinement, seeds = Confinement(str(NAME), manifest.id), () if is_tunnel else (sharer,)
+        provisional = manifest.id if manifest.is_provisional else None
+        confinement = Confinement(str(NAME), manifest.id, provisional=provisional)
+        seeds = () if is_tunnel else (sharer,)
         yield TicketFleet(keyring, settings, confinement, sharer, seeds), manifest
+
+
+async def manifest_from(contact: Contact, artifact: ArtifactId) -> Manifest:
+    """Parse the manifest that a member has sent. Raises IntegrityError if it is another one."""
+    manifest = await in_thread(Manifest.parse, contact.raw)
+    if manifest.id != artifact:
+        raise IntegrityError(f"{contact.address} sent the manifest of another artifact")
+    return manifest
 
 
 async def reach_member(

@@ -2,7 +2,7 @@
 
 The coordinator says which node reads the source (strew.mirrors.coordination.leases). If it is
 another one, this node joins the swarm of the content. It asks again only when it needs to: when it
-has all chunks, when none comes, and when one has the seal of a reader that it does not know.
+has all chunks, when none comes, and when one has the batch of a reader that it does not know.
 
 A node uses an outdated version only after it has itself failed to get an answer from the source.
 """
@@ -247,7 +247,7 @@ class Fetch:
     async def _watch(self, download: Download) -> None:
         """Wait while a download makes progress, and store the content if it is the final one."""
         intake, since_s = self._intake, self._host.now()
-        unknown_seals = download.unknown_seals
+        refused_batches = download.refused_batches
         while True:
             download.raise_if_failed()
             if self._content.is_hashed and intake.is_provisional:
@@ -264,7 +264,7 @@ class Fetch:
             now, waits_since_s = self._host.now(), download.waits_since_s
             since_s = now if waits_since_s is None else max(since_s, waits_since_s)
             idle_s = now - since_s
-            if download.unknown_seals != unknown_seals or self._is_stalled(download, idle_s):
+            if download.refused_batches != refused_batches or self._is_stalled(download, idle_s):
                 return
             if self._due_trial() is not None:
                 return

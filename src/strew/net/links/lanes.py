@@ -123,10 +123,10 @@ class Lanes:
         else:
             self.first.send(outgoing)
 
-    def send_at_once(self, header: ChunkHeader, data: Lent) -> bool:
+    def send_at_once(self, header: ChunkHeader, data: Lent, batches: bytes) -> bool:
         """Send from memory if a lane is free; see `Lane.send_at_once`."""
         lane = self._lane_for(header.swarm) if self.sending else self.first
-        return lane is not None and lane.send_at_once(header, data)
+        return lane is not None and lane.send_at_once(header, data, batches)
 
     def on_sent(self, swarm: int) -> None:
         """A lane has reported a chunk, so it has room for the next."""

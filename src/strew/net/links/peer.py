@@ -95,6 +95,9 @@ class LinkOwner(Protocol):
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None: ...
 
+    def batches_for(self, header: ChunkHeader) -> bytes:
+        """The frame that must precede a chunk or run; empty unless its manifest grows."""
+
 
 class LaneWatch(Protocol):
     """See strew.net.links.lane_policy.LanePolicy."""
@@ -382,16 +385,22 @@ class PeerLink:
 
     def send_pieces(self, header: ChunkHeader, pieces: list[Piece], slices: int = 1) -> None:
         if self._is_open:
-            self.lanes.send(Outgoing(header, pieces, slices))
+            self._send(Outgoing(header, pieces, slices))
 
     def send_passing(self, header: ChunkHeader, chunk: PassingChunk, slices: int) -> None:
         if self._is_open:
             chunk.waiters.append(self.lanes.wake)
-            self.lanes.send(Outgoing(header, [Piece(header.total, lambda: chunk)], slices, chunk))
+            self._send(Outgoing(header, [Piece(header.total, lambda: chunk)], slices, chunk))
+
+    def _send(self, outgoing: Outgoing) -> None:
+        outgoing.batches = self.owner.batches_for(outgoing.header)
+        self.lanes.send(outgoing)
 
     def send_at_once(self, header: ChunkHeader, data: Lent) -> bool:
         """See `Lane.send_at_once`."""
-        return self._is_open and self.lanes.send_at_once(header, data)
+        return self._is_open and self.lanes.send_at_once(
+            header, data, self.owner.batches_for(header)
+        )
 
     def cancel_chunk(self, swarm: int, index: int) -> None:
         if self._is_open:

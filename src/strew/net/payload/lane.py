@@ -117,7 +117,7 @@ class Lane:
         self.queued[outgoing.header.swarm] += 1
         self.tell_sender(lambda sender: sender.put(outgoing))
 
-    def send_at_once(self, header: ChunkHeader, data: Lent) -> bool:
+    def send_at_once(self, header: ChunkHeader, data: Lent, batches: bytes) -> bool:
         """Send a chunk or run from memory, in one slice. Returns False if it must go to `send`.
         Only encryption gains by this; sendfile(2) copies nothing."""
         sender = self.sender
@@ -127,7 +127,7 @@ class Lane:
             return False
         self.queued[header.swarm] += 1
         data.hold()
-        self.data_loop.run(self._send_lent, sender, header, data)
+        self.data_loop.run(self._send_lent, sender, header, data, batches)
         return True
 
     def tell_sender(self, call: Callable[[ChunkSender], object]) -> None:
@@ -184,10 +184,12 @@ class Lane:
         if not self._closed:
             call(self.sender)
 
-    def _send_lent(self, sender: SecuredChunkSender, header: ChunkHeader, data: Lent) -> None:
+    def _send_lent(
+        self, sender: SecuredChunkSender, header: ChunkHeader, data: Lent, batches: bytes
+    ) -> None:
         try:
             if not self._closed:
-                sender.send_at_once(header, data.view)
+                sender.send_at_once(header, data.view, batches)
         finally:
             data.release()
 

@@ -17,6 +17,7 @@ from strew.protocol.codec import (
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
     SLOW_RUN_S,
+    TYPE_BATCHES,
     TYPE_BREAK,
     TYPE_CHUNK,
     ChunkHeader,
@@ -123,7 +124,8 @@ class ChunkSink(Protocol):
         closes the connection."""
 
     def on_slice(self, header: ChunkHeader, buffer: SliceBuffer) -> None:
-        """A complete slice is in the buffer, which now belongs to the sink."""
+        """A complete slice is in the buffer, which now belongs to the sink. It may also be a frame
+        of batches, for which no chunk has begun."""
 
     def chunk_broken(self, header: ChunkHeader) -> None:
         """The sender ended a chunk before all of it was sent."""
@@ -322,6 +324,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
                 raise ProtocolError(f"more than {INTERLEAVED_MAX} chunks were started at once")
             if header.kind == TYPE_CHUNK and header.offset == 0:
                 self._wanted = self._sink.chunk_begins(header)
+            elif header.kind == TYPE_BATCHES:
+                self._wanted = True
             if has_more:
                 self._unfinished[header.swarm] = header, self._wanted
         except ProtocolError as error:
@@ -401,7 +405,7 @@ def _check_order(before: ChunkHeader | None, header: ChunkHeader) -> bool:
     else:
         same = (before.chunk, before.total)
         end = before.offset + before.slice_bytes
-        if (header.chunk, header.total) != same:
+        if (header.chunk, header.total) != same or header.kind == TYPE_BATCHES:
             raise ProtocolError(
                 f"chunk {header.chunk} started before chunk {before.chunk} was complete"
             )

@@ -52,14 +52,16 @@ class SecuredChunkSender(ChunkSender):
         bucket = self._bucket
         return not bucket.limited or (header.total <= bucket.quantum_bytes and not bucket.wait_s())
 
-    def send_at_once(self, header: ChunkHeader, data: memoryview) -> None:
-        """Send from memory what `may_send_at_once` has allowed."""
+    def send_at_once(self, header: ChunkHeader, data: memoryview, batches: bytes) -> None:
+        """Send from memory what `may_send_at_once` has allowed, after its frame of batches."""
         if self._has_failed:
             return
         self._prepare_for(header)
         self._bucket.take(len(data))
         self.payload_bytes += len(data)
         try:
+            if batches:
+                self._write(memoryview(batches), is_frame=True)
             self._send_encrypted(
                 self._cipher.encrypt_frame(pack_chunk_header(header), data, scratch.encrypted)
             )

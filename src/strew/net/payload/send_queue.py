@@ -69,6 +69,7 @@ class Outgoing:
 
     __slots__ = (
         "_pieces",
+        "batches",
         "done_bytes",
         "header",
         "is_cancelled",
@@ -88,6 +89,8 @@ class Outgoing:
         passing: PassingChunk | None = None,
     ) -> None:
         self.header = header
+        self.batches = b""
+        """The frame of batches that is still to be sent before it, if its manifest grows."""
         self.slice_bytes = -(-header.total // slices)
         self.passing = passing
         self.is_cancelled = False

@@ -359,6 +359,9 @@ class ChunkSender:
         assert current is not None
         if self._broken:
             return self._send_broken(current)
+        if current.batches:
+            current.batches = current.batches[self._send_bytes(current.batches) :]
+            return 0
         assert current.reader is not None
         if current.span >= len(current.reader.spans):
             self._break_off(current.header)  # the file is shorter than the manifest says

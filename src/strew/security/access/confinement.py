@@ -30,11 +30,19 @@ class Confinement:
     artifact: ArtifactId | None = None
     excerpt: ArtifactId | None = None
     """The files that this node has selected. It shares them with those who selected the same."""
+    provisional: ArtifactId | None = None
+    """The artifact as which a copy began while its source was read. Until `artifact` is another
+    one, any id may be the final one: other hosts may hear of that first."""
+
+    @property
+    def _is_growing(self) -> bool:
+        return self.artifact == self.provisional
 
     def check_request(self, op: str, artifact: str | None) -> None:
         """Raises DeniedError unless an HTTP request is allowed. `artifact` is the id in its
         path."""
-        is_listed = op in OPERATIONS and artifact in (None, self.artifact)
+        is_own = artifact in (None, self.artifact, self.provisional) or self._is_growing
+        is_listed = op in OPERATIONS and is_own
         if self.artifact is not None and not is_listed:
             raise DeniedError(
                 "a ticket allows only to read its files", hint="fetch them with 'strew get'"
@@ -43,7 +51,7 @@ class Confinement:
     def admits_message(self, message: Wire) -> bool:
         """Whether a message of a peer is about the artifact, or about the link (swarm 0)."""
         own = self.excerpt or self.artifact
-        return own is None or message.swarm in (0, swarm_key_of(own))
+        return own is None or self._is_growing or message.swarm in (0, swarm_key_of(own))
 
     def admits_name(self, record: Publication) -> bool:
         """Whether a record gives the artifact its name. Evictions are withdrawn names too."""

@@ -1,11 +1,10 @@
 """Comparing chunks on disk with their digests, on all cores."""
 
 import errno
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
 
-from strew.content.digest import Digest, digest_of
 from strew.content.manifest import Manifest
 from strew.store.chunks.placement import Files
 from strew.store.system.cores import in_order, readers_for
@@ -20,8 +19,6 @@ GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES, errno.EISDIR, er
 
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
-Expected = Callable[[int], Digest | None]
-
 
 def require_answer(error: OSError, files: Files) -> None:
     """Raises DiskError if an error says nothing about the files, because this process has run out
@@ -31,19 +28,15 @@ def require_answer(error: OSError, files: Files) -> None:
 
 
 def compare(
-    files: Files,
-    manifest: Manifest,
-    indexes: Iterable[int],
-    expected: Expected | None = None,
+    files: Files, manifest: Manifest, indexes: Iterable[int]
 ) -> Iterator[tuple[int, bool | None]]:
     """Each index, in order, and whether its chunk is on disk; None if the disk cannot read it.
-    Changes nothing. `expected` gives the digests, if the manifest does not. Raises as
-    `require_answer` does."""
+    Changes nothing. Raises as `require_answer` does."""
     runs = list(runs_of(manifest, indexes))
     longest_bytes = max((manifest.lengths[index] for run in runs for index in run), default=0)
     threads = min(readers_for(longest_bytes), len(runs))
     buffers = [memoryview(bytearray(longest_bytes)) for _ in range(threads)]
-    compare_run = partial(_compare_run, files, manifest, expected or manifest.digest, buffers)
+    compare_run = partial(_compare_run, files, manifest, buffers)
     with closing(in_order(compare_run, runs, threads)) as results:
         for run, good in zip(runs, results, strict=True):
             yield from zip(run, good, strict=True)
@@ -64,21 +57,15 @@ def runs_of(manifest: Manifest, indexes: Iterable[int]) -> Iterator[list[int]]:
 
 
 def _compare_run(
-    files: Files,
-    manifest: Manifest,
-    expected: Expected,
-    buffers: list[memoryview],
-    run: list[int],
+    files: Files, manifest: Manifest, buffers: list[memoryview], run: list[int]
 ) -> list[bool | None]:
     buffer = buffers.pop()
-    good = [_is_there(files, manifest, index, expected(index), buffer) for index in run]
+    good = [_is_there(files, manifest, index, buffer) for index in run]
     buffers.append(buffer)
     return good
 
 
-def _is_there(
-    files: Files, manifest: Manifest, index: int, digest: Digest | None, buffer: memoryview
-) -> bool | None:
+def _is_there(files: Files, manifest: Manifest, index: int, buffer: memoryview) -> bool | None:
     chunk = buffer[: manifest.lengths[index]]
     for _ in range(2):  # some disks read at the second try what they could not at the first
         try:
@@ -88,5 +75,5 @@ def _is_there(
                 return False
             require_answer(error, files)
         else:
-            return is_whole and digest_of(chunk) == digest
+            return is_whole and manifest.is_chunk(index, chunk)
     return None

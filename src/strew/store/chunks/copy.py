@@ -13,6 +13,7 @@ import os
 import tempfile
 import threading
 from array import array
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
@@ -21,10 +22,10 @@ from blake3 import blake3
 
 from strew import clocks
 from strew.content.bitfield import Bitfield, bits_of_run
-from strew.content.digest import ArtifactId, Digest, digest_of
+from strew.content.digest import ArtifactId, digest_of
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
-from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
+from strew.errors import DiskError, IntegrityError, NotFoundError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare, require_answer
 from strew.store.chunks.placement import Files, Placement
@@ -115,10 +116,6 @@ class ReadableCopy:
     def reader(self, index: int) -> FileReader:
         """Open the files of a chunk for sending. Raises NotFoundError if the chunk is missing or
         damaged."""
-        return self.data_reader(index)
-
-    def data_reader(self, index: int) -> FileReader:
-        """A reader of a chunk without its seal."""
         manifest = self.manifest
         for _ in range(_READER_TRIES):
             self._require(index)
@@ -142,7 +139,7 @@ class ReadableCopy:
     def run_reader(self, run: range) -> FileReader | None:
         """Open consecutive chunks at once; None if any of them needs the care of `reader`."""
         manifest, files, chunks = self.manifest, self.files, bits_of_run(run)
-        is_plain = files.shared is None and files.loans is None and not manifest.reader_key
+        is_plain = files.shared is None and files.loans is None
         is_sure = self.have.bits & chunks == chunks and not self.unsure.bits & chunks
         if not (is_plain and is_sure and self._sends_files):
             return None
@@ -217,7 +214,7 @@ class ReadableCopy:
         manifest = self.manifest
         buffer = bytearray(manifest.lengths[index])
         if not self.read_into(index, memoryview(buffer)) or (
-            not is_private and digest_of(buffer) != manifest.digest(index)
+            not is_private and not manifest.is_chunk(index, buffer)
         ):
             self.lose([index])
             raise lost_chunk(self.artifact, index)
@@ -426,7 +423,8 @@ class LocalCopy(ReadableCopy):
         is wrong, and DiskError if it cannot be written."""
         if not self._is_wanted(index, len(data)):
             return False
-        self.accept(index, digest_of(data), b"")
+        if not self.manifest.is_chunk(index, data):
+            raise wrong_bytes(self.artifact, index)
         return self.put_verified(index, memoryview(data))
 
     def put_run(self, run: range, data: memoryview) -> bool:
@@ -435,7 +433,7 @@ class LocalCopy(ReadableCopy):
         manifest, start = self.manifest, 0
         for index in run:
             end = start + manifest.lengths[index]
-            if digest_of(data[start:end]) != manifest.digest(index):
+            if not manifest.is_chunk(index, data[start:end]):
                 return False
             start = end
         write = partial(self.write, manifest, manifest.offset(run.start), data[:start])
@@ -447,15 +445,9 @@ class LocalCopy(ReadableCopy):
             raise NotFoundError(f"{self.artifact} has no chunk {index}")
         if index in self.have:
             return False
-        if length_bytes != manifest.wire_length(index):
+        if length_bytes != manifest.length(index):
             raise wrong_bytes(self.artifact, index)
         return True
-
-    def accept(self, index: int, digest: Digest, seal: bytes) -> None:
-        """Check that data with this digest, followed by `seal`, is the chunk. Raises IntegrityError
-        if it is not."""
-        if digest != self.manifest.digest(index):
-            raise wrong_bytes(self.artifact, index)
 
     def put_verified(self, index: int, data: memoryview) -> bool:
         """Write a chunk whose digest the caller has just compared."""
@@ -476,8 +468,7 @@ class LocalCopy(ReadableCopy):
                 writer.supersede()
             try:
                 write()
-                if self.claims is not None:
-                    self.claims.claim(first, count)
+                self._on_written(run)
             except OSError as error:
                 with self.lock:
                     for index in run:
@@ -490,6 +481,11 @@ class LocalCopy(ReadableCopy):
                     return bool(self.have.include(bits_of_run(run)))
             for writer in streaming:
                 writer.supersede()
+
+    def _on_written(self, run: range) -> None:
+        """Record verified chunks for the next process. Raises OSError if that fails."""
+        if self.claims is not None:
+            self.claims.claim(run.start, len(run))
 
     def borrow(self, index: int, number: int, offset_bytes: int, buffer: memoryview) -> bool:
         """Add a chunk if it is at this offset behind a link of `Placement.loans`."""
@@ -546,13 +542,13 @@ class LocalCopy(ReadableCopy):
             if index not in self.have and index not in self._writers and self.is_hidden:
                 writer = self._writers[index] = PlaceWriter(self, manifest, index)
                 return writer
-        size_bytes = manifest.wire_length(index)
+        size_bytes = manifest.length(index)
         return SpareWriter(self, index, size_bytes, partial(self.put, index), spare_folder)
 
     def end_writer(self, index: int, writer: "PlaceWriter", *, verified: bool) -> bool:
         """Free the place of a PlaceWriter that is done. Returns True if that added the chunk."""
-        if verified and self.claims is not None:
-            self.claims.claim(index)
+        if verified:
+            self._on_written(range(index, index + 1))
         with self.lock:
             if self._writers.get(index) is writer:
                 del self._writers[index]
@@ -638,10 +634,11 @@ class PlaceWriter:
         self._copy = copy
         self._manifest = manifest
         self._index = index
+        self._cuts = deque(manifest.cuts(index))
+        """The cuts that are not complete yet."""
         self._offset_bytes = manifest.offset(index)
-        self._left_bytes = manifest.wire_length(index)
-        self._seal = bytearray()
-        self._hash = blake3()
+        self._hash, self._hashed_bytes = blake3(), 0
+        self._is_right = bool(self._cuts)
         self._lock = threading.Lock()
         self._superseded = False
         self._ended = False
@@ -652,20 +649,27 @@ class PlaceWriter:
         with self._lock:
             if self._superseded or self._ended:
                 return
-            if len(data) > self._left_bytes:
+            if not self._add_to_hash(memoryview(data)):
                 self._end(verified=False)
                 raise wrong_bytes(self._copy.artifact, self._index)
-            missing_bytes = self._manifest.offset(self._index + 1) - self._offset_bytes
-            content = memoryview(data)[:missing_bytes]
-            self._seal += data[len(content) :]
-            self._hash.update(content)
             try:
-                self._copy.write(self._manifest, self._offset_bytes, content)
+                self._copy.write(self._manifest, self._offset_bytes, memoryview(data))
             except OSError as error:
                 self._end(verified=False)
                 raise self._copy.write_error(error) from None
-            self._offset_bytes += len(content)
-            self._left_bytes -= len(data)
+            self._offset_bytes += len(data)
+
+    def _add_to_hash(self, data: memoryview) -> bool:
+        """Returns False if the data goes beyond the chunk."""
+        while data and self._cuts:
+            part = data[: self._cuts[0].length_bytes - self._hashed_bytes]
+            self._hash.update(part)
+            self._hashed_bytes += len(part)
+            data = data[len(part) :]
+            if self._hashed_bytes == self._cuts[0].length_bytes:
+                self._is_right &= self._hash.digest() == self._cuts.popleft().digest
+                self._hash, self._hashed_bytes = blake3(), 0
+        return not data
 
     def commit(self) -> bool:
         """Verify the chunk and add it; False if another writer was first. Raises IntegrityError if
@@ -673,13 +677,9 @@ class PlaceWriter:
         with self._lock:
             if self._superseded or self._ended:
                 return False
-            try:
-                if self._left_bytes:
-                    raise wrong_bytes(self._copy.artifact, self._index)
-                self._copy.accept(self._index, Digest(self._hash.digest()), bytes(self._seal))
-            except StrewError:
+            if self._cuts or not self._is_right:
                 self._end(verified=False)
-                raise
+                raise wrong_bytes(self._copy.artifact, self._index)
             return self._end(verified=True)
 
     def abort(self) -> None:

@@ -1,17 +1,16 @@
-"""Takes content in order from the reader of its source, into a provisional artifact.
-
-The same bytes are divided twice while they are in memory: into the provisional chunks of one
-length, which are sealed and written, and into the content-defined chunks of the final manifest."""
+"""Takes content in order from the reader of its source, into a provisional artifact. Each byte is
+cut and hashed once, for both the provisional manifest and the final one."""
 
 from array import array
+from collections import deque
 from collections.abc import Callable, Iterator
 
-from strew.content.chunker import first_cut, params_for
+from strew.content.chunker import ChunkerParams, first_cut, params_for
 from strew.content.digest import digest_of
+from strew.content.growing import Cut
 from strew.content.manifest import Manifest
-from strew.errors import InputChangedError
+from strew.store.chunks.batches import Batching, ReaderKey, changed_while_read
 from strew.store.chunks.provisional import ProvisionalCopy
-from strew.store.chunks.seals import Sealer
 
 Data = bytes | bytearray | memoryview
 
@@ -20,16 +19,13 @@ _BUFFERED_CHUNKS = 3
 
 
 class _Splitter:
-    """Divides content that comes in pieces into chunks. `first_length` finds the first chunk in
-    `longest_bytes` or more, or in the rest of the content."""
+    """Divides content that comes in pieces into the chunks of its final manifest."""
 
-    def __init__(
-        self, size_bytes: int, longest_bytes: int, first_length: Callable[[memoryview], int]
-    ) -> None:
+    def __init__(self, size_bytes: int, params: ChunkerParams) -> None:
         self.left_bytes = size_bytes
-        self._longest_bytes = longest_bytes
-        self._first_length = first_length
-        self._buffer = memoryview(bytearray(min(size_bytes, _BUFFERED_CHUNKS * longest_bytes)))
+        self._longest_bytes = params.max_bytes
+        self._first_length = first_cut(params)
+        self._buffer = memoryview(bytearray(min(size_bytes, _BUFFERED_CHUNKS * params.max_bytes)))
         self._start = self._end = 0
 
     def chunks(self, data: Data) -> Iterator[memoryview]:
@@ -53,101 +49,78 @@ class _Splitter:
 
 
 class ProvisionalWriter:
-    """Writes the content of a provisional artifact in one pass, from its first byte. All bytes go
-    through `cut` and then through `store`, which may run in two threads at once. It is of no use
-    after an error. A reader that takes over begins a new writer, and gives it what is here already
-    from `DiskStore.read_range`. A chunk that `is_in_place` is not written again."""
+    """Writes the content of a provisional artifact in one pass, from its first byte. `cut` and
+    `store` may run in two threads at once. It is of no use after an error. A reader that takes over
+    begins a new writer, and gives it what is here already from `DiskStore.read_range`. A chunk that
+    `is_in_place` is not written again."""
 
     def __init__(
         self,
         copy: ProvisionalCopy,
-        sealer: Sealer,
+        key: ReaderKey,
         earlier: Manifest | None,
         is_in_place: Callable[[int], bool] | None = None,
     ) -> None:
         self._copy = copy
         self._is_in_place = is_in_place
         self._manifest = manifest = copy.manifest
-        self._sealer = sealer
-        params, chunk_bytes = params_for(manifest.size_bytes), manifest.params.average_bytes
-        self._final = _Splitter(manifest.size_bytes, params.max_bytes, first_cut(params))
-        self._provisional = _Splitter(manifest.size_bytes, chunk_bytes, lambda _: chunk_bytes)
-        self._stored = 0
-        """Number of provisional chunks that are written."""
-        self._reported = 0
-        """The number of written chunks that `store` has returned or left out."""
-        self._cut_bytes = 0
+        self._splitter = _Splitter(manifest.size_bytes, params_for(manifest.size_bytes))
+        self._batching = Batching(manifest, key)
+        self._open = bytearray()
+        """The cuts of the provisional chunk that is not complete yet."""
+        self._complete: deque[tuple[tuple[Cut, ...], bytearray]] = deque()
+        """The provisional chunks that `store` has not taken yet."""
         self._lengths = array("I")
         self._digests = bytearray()
-        self._earlier = frozenset(earlier.digests()) if earlier is not None else None
-        self._changed: set[int] = set()
-        """Unreported provisional chunks with bytes that the earlier artifact lacks."""
-        copy.readers.add(sealer.key)
+        self._earlier = frozenset(earlier.digests() if earlier is not None else ())
 
     @property
     def offset_bytes(self) -> int:
-        """How much of the content `store` has got."""
-        return self._manifest.size_bytes - self._provisional.left_bytes
+        """How much of the content `cut` has got."""
+        return self._manifest.size_bytes - self._splitter.left_bytes
 
     def write(self, data: Data) -> list[int]:
         """`cut` and `store` in one thread."""
         self.cut(data)
-        return self.store(data)
+        return self.store()
 
     def cut(self, data: Data) -> None:
-        """Find the final chunks in the bytes that follow, of any length. Raises InputChangedError
-        if the content is too long."""
-        if len(data) > self._final.left_bytes:
-            raise self._changed_error(f"it has more than {self._manifest.size_bytes} bytes")
-        for chunk in self._final.chunks(data):
-            digest = digest_of(chunk)
-            self._lengths.append(len(chunk))
-            self._digests += digest
-            if self._earlier is not None and digest not in self._earlier:
-                self._changed.update(self._manifest.chunks_of(self._cut_bytes, len(chunk)))
-            self._cut_bytes += len(chunk)
+        """Find the chunks in the bytes that follow, of any length. Raises InputChangedError if the
+        content is too long."""
+        manifest = self._manifest
+        if len(data) > self._splitter.left_bytes:
+            raise changed_while_read(manifest, f"it has more than {manifest.size_bytes} bytes")
+        for chunk in self._splitter.chunks(data):
+            cut = Cut(len(chunk), digest_of(chunk))
+            self._lengths.append(cut.length_bytes)
+            self._digests += cut.digest
+            self._open += chunk
+            if cuts := self._batching.add(cut):
+                self._complete.append((cuts, self._open))
+                self._open = bytearray()
 
-    def store(self, data: Data) -> list[int]:
-        """Write the bytes that follow. Returns the provisional chunks that can be sent now, in
-        order: each once, except those that lie wholly in chunks of the earlier artifact.
+    def store(self) -> list[int]:
+        """Write the provisional chunks that `cut` has completed. Returns those that are to be sent,
+        in order: all but those that the earlier artifact has wholly.
 
-        Raises InputChangedError if the content differs from a chunk that is here already, and
-        DiskError if it cannot be written."""
-        copy, artifact = self._copy, self._manifest.id
-        for chunk in self._provisional.chunks(data):
-            index, digest = self._stored, digest_of(chunk)
-            if index not in copy.have:
-                seal = self._sealer.seal(artifact, index, digest)
-                is_in_place = self._is_in_place is not None and self._is_in_place(index)
-                copy.put_sealed(index, chunk, digest, seal, is_in_place)
-            if copy.digests[index] != digest:
-                raise self._changed_error(f"chunk {index} is not what another reader got")
-            self._stored += 1
-        return self._newly_ready()
-
-    def finish(self) -> Manifest:
-        """The final manifest. A download that takes the provisional artifact over with it hashes
-        nothing again. Raises InputChangedError if bytes are missing, and UsageError if the manifest
-        is too large."""
-        size_bytes = self._manifest.size_bytes
-        if self.offset_bytes != size_bytes:
-            raise self._changed_error(f"it ended after {self.offset_bytes} of {size_bytes} bytes")
-        final = self._manifest.final(self._lengths, self._digests)
-        self._copy.final = final.id
-        return final
-
-    def _newly_ready(self) -> list[int]:
-        ready, cut_bytes = [], self._cut_bytes  # `_changed` is complete up to there
-        while (index := self._reported) < self._stored:
-            if self._earlier is None or index in self._changed:
+        Raises InputChangedError if the content differs from what another reader got, and DiskError
+        if it cannot be written."""
+        taken = [self._complete.popleft() for _ in range(len(self._complete))]
+        indexes, ready = self._batching.sign([cuts for cuts, _ in taken]), []
+        for index, (cuts, data) in zip(indexes, taken, strict=True):
+            if self._is_in_place is not None and self._is_in_place(index):
+                self._copy.put_in_place(index)
+            else:
+                self._copy.put_verified(index, memoryview(data))
+            if not self._earlier.issuperset(cut.digest for cut in cuts):
                 ready.append(index)
-            elif self._manifest.offset(index + 1) > cut_bytes:
-                break  # it may still turn out to be changed
-            self._changed.discard(index)
-            self._reported += 1
         return ready
 
-    def _changed_error(self, how: str) -> InputChangedError:
-        return InputChangedError(
-            f"{self._manifest.name!r} changed while it was read: {how}", hint="try again"
-        )
+    def finish(self) -> Manifest:
+        """The final manifest. Raises InputChangedError if bytes are missing, and UsageError if the
+        manifest is too large."""
+        manifest = self._manifest
+        if self.offset_bytes != manifest.size_bytes:
+            how = f"it ended after {self.offset_bytes} of {manifest.size_bytes} bytes"
+            raise changed_while_read(manifest, how)
+        return manifest.final(self._lengths, self._digests)

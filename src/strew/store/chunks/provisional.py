@@ -1,140 +1,68 @@
-"""The `.part` of a provisional artifact, whose chunks are verified by their seals.
+"""The `.part` of a provisional artifact, whose manifest grows.
 
-Seals are kept in memory only, so no later process resumes such a download. If it has a journal, the
-next reading of its source takes its files (strew.store.reuse.remnants). It is never installed and
-its chunks never enter the index: an ordinary download takes it over."""
+Its batches of digests are kept in memory only, so no later process resumes such a download. If it
+has a journal, the next reading of its source takes its files (strew.store.reuse.remnants). It is
+never installed and its chunks never enter the index: an ordinary download takes it over."""
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable
+from typing import Any
 
-from strew.content.digest import ArtifactId, Digest, digest_of
-from strew.content.manifest import SEAL_BYTES, Manifest
+from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
-from strew.store.chunks.comparing import compare
-from strew.store.chunks.copy import LocalCopy, ReadableCopy, wrong_bytes
+from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.journal import Journal
-from strew.store.chunks.placement import Placement
-from strew.store.chunks.reader import FileReader
-from strew.store.chunks.seals import UnknownReaderError, signer_of
-from strew.store.chunks.states import CopyState
-from strew.store.values import Kind
 
 
 class ProvisionalCopy(LocalCopy):
-    """Takes and sends chunks with their seals; `read` gives the data alone."""
+    """A copy that can be frozen, and can keep a journal."""
 
-    def __init__(
-        self,
-        manifest: Manifest,
-        placement: Placement,
-        *,
-        root: str,
-        kind: Kind,
-        state: CopyState,
-        load_manifest: Callable[[ArtifactId], Manifest],
-        on_loss: Callable[[ReadableCopy], None],
-    ) -> None:
-        super().__init__(
-            manifest,
-            placement,
-            root=root,
-            kind=kind,
-            state=state,
-            load_manifest=load_manifest,
-            on_loss=on_loss,
-        )
-        self.readers = {manifest.reader_key}
-        """The keys whose seals are accepted."""
-        self.digests: dict[int, Digest] = {}
-        """The digests of the chunks that are here, or were."""
-        self.final: ArtifactId | None = None
-        """The id that this machine found when it cut and hashed all the content itself."""
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
         self.journal: Journal | None = None
-        self._seals: dict[int, bytes] = {}
-        self._putting = threading.Lock()
-        """Locked while a chunk is added. Two readers may have sealed different data for a chunk,
-        which must not be mixed."""
         self._writing = threading.Lock()
+        self._writes = 0
+        self._has_no_writes = threading.Condition(self._writing)
         self._is_frozen = False
 
-    def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """Verify the seal that follows the data, and write the chunk; False if it is here
-        already."""
-        if not self._is_wanted(index, len(data)):
-            return False
-        content, seal = memoryview(data)[:-SEAL_BYTES], bytes(data[-SEAL_BYTES:])
-        digest = digest_of(content)
-        self._require_valid(index, digest, seal)
-        return self.put_sealed(index, content, digest, seal)
-
-    def put_sealed(
-        self, index: int, data: memoryview, digest: Digest, seal: bytes, is_in_place: bool = False
-    ) -> bool:
-        """Write a chunk whose seal the caller has just made or verified. One that `is_in_place` has
-        just been read from there."""
-        manifest = self.manifest
-
-        def write() -> None:
-            if not is_in_place:
-                self.write(manifest, manifest.offset(index), data)
-            self._remember(index, digest, seal)
-
-        with self._putting:
-            return self._fill(index, write)
-
-    def accept(self, index: int, digest: Digest, seal: bytes) -> None:
-        """Check and remember the seal of a chunk. Raises IntegrityError if it is not valid, and
-        UnknownReaderError if its key was not accepted."""
-        self._require_valid(index, digest, seal)
-        self._remember(index, digest, seal)
-
-    def _remember(self, index: int, digest: Digest, seal: bytes) -> None:
-        self.digests[index], self._seals[index] = digest, seal
-        self._add_to_journal(index, digest)
+    def put_in_place(self, index: int) -> bool:
+        """Add a chunk whose bytes the caller has just read from its place, and hashed."""
+        return self._fill(index, lambda: None)
 
     def record_in(self, journal: Journal) -> None:
         """Add all chunks to a journal: those that are here, and those that come."""
         self.journal = journal
-        for index, digest in self.digests.copy().items():
-            self._add_to_journal(index, digest)
+        self._add_to_journal(self.have.copy())
 
-    def _add_to_journal(self, index: int, digest: Digest) -> None:
-        journal, manifest = self.journal, self.manifest
-        if journal is not None:
-            journal.add(manifest.offset(index), manifest.lengths[index], digest)
+    def _on_written(self, run: range) -> None:
+        super()._on_written(run)
+        self._add_to_journal(run)
 
-    def _require_valid(self, index: int, digest: Digest, seal: bytes) -> None:
-        key = signer_of(seal, self.artifact, index, digest)
-        if key is None:
-            raise wrong_bytes(self.artifact, index)
-        if key not in self.readers:
-            raise UnknownReaderError(
-                f"chunk {index} of {self.artifact} was sealed by an unknown reader"
-            )
+    def _add_to_journal(self, indexes: Iterable[int]) -> None:
+        journal, table = self.journal, self.manifest.growing
+        if journal is not None and table is not None:
+            for index in indexes:
+                for offset_bytes, cut in table.placed_cuts(index):
+                    journal.add(offset_bytes, cut.length_bytes, cut.digest)
 
     def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
         """Write bytes at their place. Raises NotFoundError if the copy is frozen."""
         with self._writing:
             if self._is_frozen:
                 raise NotFoundError(f"{self.artifact} was replaced by its final artifact")
+            self._writes += 1
+        try:
             super().write(manifest, offset_bytes, data)
+        finally:
+            with self._writing:
+                self._writes -= 1
+                self._has_no_writes.notify_all()
 
     def freeze(self) -> None:
         """Take no more chunks: when this returns, no byte can reach the files any more."""
         with self._writing:
             self._is_frozen = True
-
-    def reader(self, index: int) -> FileReader:
-        """Open a chunk for sending, followed by its seal."""
-        reader = super().reader(index)
-        reader.add_bytes(self._seals[index])
-        return reader
-
-    def check(
-        self, manifest: Manifest, indexes: Iterable[int]
-    ) -> Iterator[tuple[int, bool | None]]:
-        """Compare chunks on disk with the digests that were sealed."""
-        return compare(self.placement, manifest, indexes, self.digests.get)
+            self._has_no_writes.wait_for(lambda: not self._writes)
 
     def close(self) -> None:
         """Close the copy's files."""

@@ -3,15 +3,13 @@
 A source is no `LocalCopy`, and its files are no `Placement`. So nothing that repairs, resizes,
 moves or deletes accepts one. A chunk that has changed there is lost for good."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 
-from strew.content.digest import ArtifactId, digest_of
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
-from strew.store.chunks.copy import ReadableCopy, lost_chunk
+from strew.store.chunks.copy import ReadableCopy
 from strew.store.chunks.placement import Files
-from strew.store.chunks.reader import FileReader
-from strew.store.chunks.seals import Sealer
 from strew.store.chunks.states import CopyState
 from strew.store.system.posix import changed, disk_error
 from strew.store.system.signatures import is_signed
@@ -64,28 +62,3 @@ class PublishedSource(ReadableCopy):
             if length_bytes == manifest.lengths[index]:
                 path = file_path
         return changed(path)
-
-
-class UnhashedFile(PublishedSource):
-    """A publisher's file as a provisional artifact. Each chunk is sealed when it is sent."""
-
-    def __init__(self, manifest: Manifest, files: Files, sealer: Sealer) -> None:
-        super().__init__(manifest, files, lambda artifact: manifest, lambda copy: None)
-        self._sealer = sealer
-
-    def reader(self, index: int) -> FileReader:
-        """Read a chunk for sending, followed by its seal. Raises NotFoundError if it is gone."""
-        data = bytearray(self.manifest.lengths[index])
-        if not self.read_into(index, memoryview(data)):
-            self.lose([index])
-            raise lost_chunk(self.artifact, index)
-        reader = FileReader.from_bytes(data)
-        reader.add_bytes(self._sealer.seal(self.artifact, index, digest_of(data)))
-        return reader
-
-    def check(
-        self, manifest: Manifest, indexes: Iterable[int]
-    ) -> Iterator[tuple[int, bool | None]]:
-        """Report all chunks as intact. There is no digest to compare with: the final manifest
-        judges these bytes."""
-        return iter([(index, True) for index in indexes])

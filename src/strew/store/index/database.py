@@ -298,11 +298,6 @@ class Index:
         newest = f"ORDER BY added_unix_s DESC, number DESC LIMIT {VERSIONS_MAX}"
         return self._rows(f"WHERE name=? AND {_NOT_CACHED} {newest}", name)[::-1]
 
-    def has_alike(self, name: str, size_bytes: int) -> bool:
-        """Whether an artifact has this name or this size."""
-        query = "SELECT 1 FROM artifacts WHERE name=? OR size_bytes=? LIMIT 1"
-        return bool(self._run(query, (name, size_bytes)))
-
     def below(self, folder: str, *, only_one: bool = False) -> list[IndexRow]:
         """Artifacts at a path below a folder, or `only_one` that is complete."""
         start = os.fsencode(folder.rstrip("/"))

@@ -15,10 +15,17 @@ from functools import partial
 
 from strew.content.chunker import ByteStream, ChunkerParams, cut
 from strew.content.digest import DIGEST_BYTES, Digest, digest_of
+from strew.content.growing import Cut
 from strew.store.system.cores import in_order, readers_for
 
 OpenAt = Callable[[int], AbstractContextManager[ByteStream]]
 """Opens the content at an offset in bytes; called by several threads."""
+
+OnCuts = Callable[[list[Cut]], None]
+"""Gets the chunks in the order of the content, as soon as they are certain."""
+
+LEAD_RATIO, LEAD_BYTES_MAX = 1 / 256, 64 << 20
+"""The share of the content that is cut first if somebody waits for the chunks, and its limit."""
 
 PART_MIN, PART_MAX = 16, 128
 """Length of a part, in longest chunks. Shorter: more chunks are cut twice; longer: cores
@@ -47,6 +54,14 @@ class Chunks:
         self.digests += following.digests[index * DIGEST_BYTES :]
         return True
 
+    def cuts_from(self, first: int) -> list[Cut]:
+        """The chunks from the one with this index on."""
+        ends, digests = self.ends, self.digests
+        return [
+            Cut(ends[i + 1] - ends[i], bytes(digests[i * DIGEST_BYTES : (i + 1) * DIGEST_BYTES]))
+            for i in range(first, len(ends) - 1)
+        ]
+
     def lengths(self) -> "array[int]":
         return array("I", (end - self.ends[i] for i, end in enumerate(self.ends[1:])))
 
@@ -63,7 +78,11 @@ class Cutting:
         on_bytes: Callable[[int], None],
         *,
         is_parallel: bool = True,
+        on_cuts: OnCuts | None = None,
     ) -> None:
+        self._on_cuts, self._reported = on_cuts, 0
+        lead_bytes = min(max(LEAD_RATIO * size_bytes, 2 * params.max_bytes), LEAD_BYTES_MAX)
+        self._step_bytes = int(lead_bytes) if on_cuts is not None else 0
         self._is_parallel = is_parallel
         self._open_at = open_at
         self._size_bytes = size_bytes
@@ -80,11 +99,27 @@ class Cutting:
             self._extend(found, chunks.ends[0])
             self._mend(found, chunks)
         self._extend(found, self._size_bytes)
+        self._report(found)
         return found
 
     def _extend(self, found: Chunks, until_bytes: int) -> None:
-        """Add chunks until one ends at an offset, or after it."""
+        """Add chunks until one ends at an offset, or after it. If somebody waits for them, the
+        first steps are short, and each is four times as long as the one before."""
         threads = readers_for(2 * self._params.max_bytes) if self._is_parallel else 1
+        full_bytes = threads * PART_MAX * self._params.max_bytes
+        while self._step_bytes and found.ends[-1] < until_bytes:
+            step_bytes, is_first = self._step_bytes, not self._reported
+            self._step_bytes = 4 * step_bytes if 4 * step_bytes < full_bytes else 0
+            end_bytes = min(until_bytes, found.ends[-1] + step_bytes)
+            self._extend_by_parts(found, end_bytes, 1 if is_first else threads)
+        self._extend_by_parts(found, until_bytes, threads)
+
+    def _report(self, found: Chunks) -> None:
+        if self._on_cuts is not None and (cuts := found.cuts_from(self._reported)):
+            self._reported += len(cuts)
+            self._on_cuts(cuts)
+
+    def _extend_by_parts(self, found: Chunks, until_bytes: int, threads: int) -> None:
         part_bytes = self._part_bytes(threads, until_bytes - found.ends[-1])
         while found.ends[-1] < until_bytes:
             # In content without natural ends, such as zeros, all chunks are of the longest length.
@@ -95,7 +130,9 @@ class Cutting:
             with closing(in_order(cut_part, starts, min(threads, len(starts)))) as parts:
                 try:
                     for part in parts:
-                        if not self._mend(found, part):
+                        has_met = self._mend(found, part)
+                        self._report(found)
+                        if not has_met:
                             break
                 finally:
                     self._stopped = True
@@ -103,7 +140,7 @@ class Cutting:
     def _part_bytes(self, threads: int, size_bytes: int) -> int:
         """A length that divides `size_bytes` into about equal parts, whose number is a multiple of
         the threads."""
-        if threads == 1:
+        if threads == 1 and self._on_cuts is None:
             return size_bytes
         longest = self._params.max_bytes
         turns = max(1, -(-size_bytes // (threads * PART_MAX * longest)))

@@ -23,7 +23,7 @@ from strew.content.digest import digest_of
 from strew.content.listing import Entry, order_of
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.ingest import Watch, read_manifest
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import (
     CHANGED,
@@ -78,7 +78,7 @@ class SourceInUse:
         self._sizes_bytes: dict[str, int] = {}
         """Their listed lengths. A lookup in a long list would decode a block of it."""
 
-    def read(self, on_progress: ProgressCallback | None = None) -> None:
+    def read(self, on_progress: ProgressCallback | None = None, watch: Watch | None = None) -> None:
         """Make the manifest. Raises DiskError, and InputChangedError if the source is a single file
         that has changed."""
         self._files.close_files()
@@ -92,7 +92,9 @@ class SourceInUse:
         self._revise((index, "") for index in sorted(recent))
         while True:
             opened: dict[int, str] = {}
-            self.manifest = read_manifest(self.scanned, on_progress, self.known, opened)
+            self.manifest = read_manifest(
+                self.scanned, on_progress, self.known, opened, watch=watch
+            )
             self.known.remember(self.scanned, self.manifest)
             if not self._revise(sorted(opened.items())):
                 self.known.save()

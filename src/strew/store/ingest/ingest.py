@@ -1,19 +1,22 @@
 """Reading what is to be published: stream, cut, hash. Memory stays flat at any size."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
 from strew.content.chunker import ChunkerParams, params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
-from strew.store.ingest.cutting import Cutting
+from strew.store.ingest.cutting import Cutting, OnCuts
 from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import CHANGED, REMOVED, ScannedInput, reason_to_leave_out
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
 from strew.store.system.posix import changed, disk_error
 from strew.store.values import ProgressCallback
+
+Watch = Callable[[ScannedInput, int], OnCuts | None]
+"""Gets a source with the number of bytes that are to be read, and may ask for its chunks."""
 
 _PROGRESS_STEP_BYTES = 8 * 1024 * 1024
 """Interval between progress updates."""
@@ -35,11 +38,13 @@ def read_manifest(
     on_progress: ProgressCallback | None,
     known: KnownDigests | None = None,
     opened: dict[int, str] | None = None,
+    *,
+    watch: Watch | None = None,
 ) -> Manifest:
     """Read, cut and hash everything that `scan` saw, except the chunks that are `known`.
 
     Raises InputChangedError if a file changed before, while or after it was read. With `opened`,
-    that is for the caller to check; see `SourceStream`."""
+    that is for the caller to check; see `SourceStream`. `watch` is called before the reading."""
     params = params_for(source.size_bytes)
     done_bytes = reported_bytes = 0
 
@@ -53,8 +58,12 @@ def read_manifest(
 
     is_parallel = source.size_bytes >= _PARALLEL_FILE_BYTES_MIN * len(source.entries)
     open_at = partial(_reading, source, opened)
-    cutting = Cutting(open_at, source.size_bytes, params, on_bytes, is_parallel=is_parallel)
-    chunks = cutting.run(known.chunks(source, params) if known is not None else ())
+    taken = known.chunks(source, params) if known is not None else ()
+    unread_bytes = source.size_bytes - sum(each.ends[-1] - each.ends[0] for each in taken)
+    on_cuts = watch(source, unread_bytes) if watch is not None else None
+    chunks = Cutting(
+        open_at, source.size_bytes, params, on_bytes, is_parallel=is_parallel, on_cuts=on_cuts
+    ).run(taken)
     if opened is None:
         source.check_unchanged()
     if on_progress is not None:
@@ -84,6 +93,15 @@ def manifest_of(
         lengths=lengths,
         digests=digests,
         is_checked=True,
+    )
+
+
+def provisional_of(source: ScannedInput, reader_key: bytes) -> Manifest:
+    """The provisional manifest of what `scan` saw. Raises UsageError if it breaks a rule."""
+    blocks, size_bytes = source.blocks if source.format == 2 else None, source.size_bytes
+    params = params_for(size_bytes)
+    return Manifest.provisional_of(
+        source.entry, source.entries, blocks, size_bytes, params, reader_key
     )
 
 

@@ -1,19 +1,17 @@
 """An ordinary download takes over the files of a provisional artifact.
 
-A chunk of the final manifest counts if its bytes are there and have its digest; seals say nothing
-about it. The `.part` is renamed if that is possible, otherwise these chunks are copied. The entry
-of the download is in the index before, and that of the provisional artifact is deleted last: after
-a kill every `.part` has an entry."""
+A chunk of the final manifest counts if its place was written, and was verified by the same digest,
+so nothing is hashed again. The `.part` is renamed if that is possible, otherwise these chunks are
+copied. The entry of the download is in the index before, and that of the provisional artifact is
+deleted last: after a kill every `.part` has an entry."""
 
 import contextlib
 from collections.abc import Callable, Iterator
 from itertools import filterfalse
 from typing import NamedTuple
 
-from strew.content.comparison import chunks_in_place
-from strew.content.digest import ArtifactId, Digest
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.store.chunks.comparing import compare
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.states import CopyState
@@ -27,10 +25,10 @@ from strew.store.values import Kind
 
 class Converted(NamedTuple):
     """What is remembered of a provisional artifact for those who were reading it. `unconfirmed`:
-    offset, length and digest of its chunks that were not compared with the final manifest."""
+    offset, length and digest of its cuts that the final manifest does not have there."""
 
     final: ArtifactId
-    unconfirmed: list[tuple[int, int, Digest]]
+    unconfirmed: list[tuple[int, int, bytes]]
 
 
 class Conversion:
@@ -45,15 +43,22 @@ class Conversion:
         """Whether the provisional artifact has lost its `.part`."""
         provisional.freeze()
         self._fits = provisional.manifest.has_files_of(final)
-        self._verified = self._verify() if self._fits else []
-
-    def _verify(self) -> list[int]:
+        self._verified: list[int] = []
         """The chunks of the final manifest that are in the provisional files."""
+        self._unconfirmed: list[tuple[int, int, bytes]] = []
+        self._compare_digests()
+
+    def _compare_digests(self) -> None:
         provisional, final = self._provisional, self._final
-        written = chunks_in_place(final, provisional.manifest, provisional.have)
-        if provisional.final == final.id:
-            return written
-        return [index for index, good in compare(provisional.placement, final, written) if good]
+        table, have = provisional.manifest.growing, provisional.have.copy()
+        assert table is not None
+        for chunk in range(have.size):
+            for offset_bytes, cut in table.placed_cuts(chunk):
+                at = final.chunks_of(offset_bytes, 1)
+                if not at or final.offset(at[0]) != offset_bytes or final.cuts(at[0]) != (cut,):
+                    self._unconfirmed.append((offset_bytes, cut.length_bytes, cut.digest))
+                elif self._fits and chunk in have:
+                    self._verified.append(at[0])
 
     def move(self, root: str, kind: Kind, linker: FileLinker | None) -> LocalCopy | None:
         """Make the provisional `.part` that of a download to `root`; None if it cannot be. Raises
@@ -93,17 +98,7 @@ class Conversion:
 
     def result(self) -> Converted:
         """What readers of the provisional artifact need after the conversion."""
-        manifest, verified = self._provisional.manifest, set(self._verified)
-        chunks = (
-            (manifest.offset(index), manifest.lengths[index], digest)
-            for index, digest in self._provisional.digests.copy().items()
-        )
-        unconfirmed = [
-            (offset, length, digest)
-            for offset, length, digest in chunks
-            if not (self._fits and verified.issuperset(self._final.chunks_of(offset, length)))
-        ]
-        return Converted(self._final.id, unconfirmed)
+        return Converted(self._final.id, self._unconfirmed)
 
 
 @contextlib.contextmanager

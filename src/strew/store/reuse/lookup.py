@@ -126,10 +126,7 @@ class LocalContent:
 
     def has_chunks(self) -> bool:
         """Index the chunks of other downloads, and return whether `chunks` can find any."""
-        for artifact in set(self._index.unindexed()) - {self._manifest.id}:
-            with contextlib.suppress(StrewError):  # its chunks are downloaded then
-                if not (manifest := self._catalogue.manifest_files.get(artifact)).is_provisional:
-                    self._index.add_chunks(manifest)
+        index_downloads(self._catalogue, but=self._manifest.id)
         return self._index.has_chunks()
 
     def chunks(self, prefixes: Sequence[int]) -> Iterator[tuple[int, FoundChunk]]:
@@ -186,6 +183,14 @@ class LocalContent:
         for copy, _ in filter(None, self._opened.values()):
             if copy.is_hidden:
                 copy.files.close_files()
+
+
+def index_downloads(catalogue: Catalogue, but: ArtifactId | None = None) -> None:
+    """Let the index find the chunks of incomplete artifacts too."""
+    for artifact in set(catalogue.index.unindexed()) - {but}:
+        with contextlib.suppress(StrewError):  # its chunks are downloaded then
+            if not (manifest := catalogue.manifest_files.get(artifact)).is_provisional:
+                catalogue.index.add_chunks(manifest)
 
 
 def claimed(root: str, manifest: Manifest) -> Bitfield:

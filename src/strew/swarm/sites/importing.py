@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from strew.protocol.messages import Cancel, Request
 from strew.swarm.sites.bases import Bases
@@ -64,8 +64,17 @@ class _Sender(Struct):
     """The chunks that had come from all senders by then."""
     waiting_bytes: int = 0
     """The bytes that are requested and not yet arriving."""
+    _waiting: dict[int, int] = field(default_factory=dict)
+    """Their share of each chunk. The length of a provisional chunk may be corrected meanwhile."""
     refused: bool = False
     """It gets no request before the next tick."""
+
+    def add_waiting(self, index: int, length_bytes: int) -> None:
+        self.waiting_bytes += length_bytes - self._waiting.get(index, 0)
+        self._waiting[index] = length_bytes
+
+    def remove_waiting(self, index: int) -> None:
+        self.waiting_bytes -= self._waiting.pop(index, 0)
 
 
 class Importing:
@@ -161,7 +170,7 @@ class Importing:
             if not deliveries:
                 sender.progress_s, sender.stored_then = now, self._stored
             requested |= 1 << index
-            sender.waiting_bytes += state.lengths[index]
+            sender.add_waiting(index, state.lengths[index])
             self._imports.request(source, index, now)
             state.send(source, Request(state.key, index))
         return requested
@@ -178,7 +187,7 @@ class Importing:
         """Forget an open request. False if there was none."""
         if not self._imports.cancel(source, index):
             return False
-        self._senders[source].waiting_bytes -= self._state.lengths[index]
+        self._senders[source].remove_waiting(index)
         self._stir(source)
         return True
 
@@ -203,7 +212,7 @@ class Importing:
         is_after_gap = now > sender.recent_s + GAP_S and not self._imports.arrivals(source)
         requested_s = self._imports.begin(source, index, now, pushed=False)
         if requested_s is not None:
-            sender.waiting_bytes -= self._state.lengths[index]
+            sender.remove_waiting(index)
             queued_s = min(max(0.0, now - requested_s - source.rtt_s), QUEUED_MAX_S)
             # without gaps the window shrinks slowly, until there is one again
             weight, sample_s = (0.5, queued_s) if is_after_gap else (0.01, 0.0)

@@ -3,10 +3,6 @@
 The content goes into a provisional artifact (strew.content.manifest), whose swarm this node fills.
 At the end the reader has the final manifest, and converts its own copy like every other machine.
 
-The digests of chunks are known only after reading, but sizes are known before. With fixed lengths
-and a seal on each chunk, the swarm starts at once and no manifest has to grow. The price is that
-each machine hashes the content again to convert it.
-
 The swarms of cached artifacts are not listed, because 100,000 mirrored files would push releases
 out of announces and gossip.
 """
@@ -28,8 +24,8 @@ from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.protocol.messages import ChunksFound, swarm_key_of
+from strew.store.chunks.batches import ReaderKey
 from strew.store.chunks.intake import ProvisionalWriter
-from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
 from strew.store.reuse.remnants import KeptBytes
 from strew.store.values import SourceKeys
@@ -39,9 +35,9 @@ PEER_WITHIN_S = 2.0
 """A reader that takes over waits this long for each chunk that a peer has. Lower: the source sends
 more twice; higher: a slow peer delays all others."""
 
-LONG_CHUNK_BYTES_MAX, CHUNKS_MIN = 256 << 10, 128
-"""Provisional chunks are up to this long while there are this many. Fewer chunks: fewer seals to
-verify, but the fleet is further behind the reader."""
+LONG_CHUNK_BYTES_MAX, CHUNKS_MIN = 128 << 10, 192
+"""Provisional chunks are cut for this average while there would be this many. Fewer chunks: fewer
+batches to verify, but the fleet is further behind the reader."""
 
 STEP_BYTES = 2 << 20
 """How many bytes may wait before each step of a feed. Lower: threads wake more often; higher:
@@ -52,9 +48,6 @@ Read = Callable[[int], AsyncGenerator[bytes, None]]
 manifest's entries."""
 
 OnData = Callable[[bytes], object]
-
-_Write = Callable[[bytes], list[int]]
-"""Stores the next bytes, and returns the chunks that can be sent now."""
 
 
 def long_chunk_bytes(size_bytes: int) -> int:
@@ -93,9 +86,9 @@ class Feeds:
         bytes `earlier` has are not sent: machines reuse them after converting. With `keys` it takes
         over the files of remnants, calls `admit` with the space that it needs besides, and may
         become a remnant itself. Raises UsageError if the content is too large, and DiskError."""
-        sealer = Sealer()
+        key = ReaderKey()
         manifest = await in_thread(
-            Manifest.provisional, root, entries, sealer.key, long_chunk_bytes
+            Manifest.provisional, root, entries, key.public, long_chunk_bytes
         )
         place = Inside.CACHE if cached else Inside.STORE
         async with contextlib.AsyncExitStack() as stack:
@@ -107,7 +100,7 @@ class Feeds:
                         await admit(max(0, manifest.size_bytes - taken_bytes))
                 wish = self._artifacts.want(manifest.id, HoldKind.READING, place, manifest=manifest)
             stack.enter_context(wish)
-            yield await self._open(wish, sealer, earlier, keys)
+            yield await self._open(wish, key, earlier, keys)
 
     @asynccontextmanager
     async def take_over(self, download: Wish) -> AsyncIterator[Feed]:
@@ -116,26 +109,24 @@ class Feeds:
         await download.joined()
         with self._artifacts.want(download.artifact, HoldKind.READING, download.place) as wish:
             self._artifacts.name_peers(wish.transfer, wish.transfer.peers)  # for the new origin
-            yield await self._open(wish, Sealer(), None)
+            yield await self._open(wish, ReaderKey(), None)
 
     async def _open(
-        self, wish: Wish, sealer: Sealer, earlier: Manifest | None, keys: SourceKeys | None = None
+        self, wish: Wish, key: ReaderKey, earlier: Manifest | None, keys: SourceKeys | None = None
     ) -> Feed:
         await wish.joined()
         store, kept = self._store, None
         if keys is not None and keys.is_resumable:
             kept = await in_thread(store.remnants.record, wish.artifact, keys)
-        writer = await in_thread(store.open_intake, wish.artifact, sealer, earlier, kept)
+        writer = await in_thread(store.open_intake, wish.artifact, key, earlier, kept)
         return Feed(
-            self._driver, store, self._swarms, self._artifacts, wish, writer, sealer.key, kept
+            self._driver, store, self._swarms, self._artifacts, wish, writer, key.public, kept
         )
 
     def accept_reader(self, transfer: Transfer, key: bytes) -> None:
-        """Accept the seals of another reader, which continues a provisional transfer."""
+        """Accept the batches of another reader, which continues a provisional transfer."""
         transfer.reader_keys.add(key)
         transfer.progress_s = self._driver.now()
-        if transfer.begun_s is not None and transfer.is_running:
-            self._store.accept_reader(transfer.artifact, key)
 
 
 class Feed:
@@ -168,7 +159,7 @@ class Feed:
 
     @property
     def offset_bytes(self) -> int:
-        """How much of the content is stored."""
+        """How much of the content the feed has got."""
         return self._writer.offset_bytes
 
     async def read_kept(self, offset_bytes: int, end_bytes: int) -> AsyncGenerator[bytes, None]:
@@ -203,27 +194,27 @@ class Feed:
         Raises the errors of `read`, after which another call goes on. Raises InputChangedError if
         it gives too much, or other bytes than an earlier reader got, and DiskError."""
 
-        def all_steps(data: bytes) -> list[int]:
+        def hash_and_cut(data: bytes) -> None:
             on_data(data)
-            return self._writer.write(data)
+            self._writer.cut(data)
 
-        await self._take_known(all_steps)
+        await self._take_known(hash_and_cut)
         if self.offset_bytes == self.manifest.size_bytes:
             return
         async with Tasks() as tasks:
             arrived = ReadAhead(tasks, self._by_chunks(read), STEP_BYTES)
             while pieces := await arrived.take():
-                await self._write(all_steps, pieces)
+                await self._store_after(hash_and_cut, pieces)
                 if arrived.is_full:  # one thread is too slow, so each step gets its own
                     break
             verified = ReadAhead(tasks, _through(on_data, arrived), STEP_BYTES)
             cut = ReadAhead(tasks, _through(self._writer.cut, verified), STEP_BYTES)
-            while pieces := await cut.take():
-                await self._write(self._writer.store, pieces)
+            while await cut.take():
+                await self._store_after(on_data, [])
 
     async def _by_chunks(self, read: Read) -> AsyncGenerator[bytes, None]:
-        """The rest of the content. Pieces wait until they complete a chunk, so that a slow source
-        does not wake the threads for each packet."""
+        """The rest of the content. Pieces wait until they may complete a chunk, so that a slow
+        source does not wake the threads for each packet."""
         chunk_bytes = self.manifest.params.average_bytes
         offset_bytes, pieces = self.offset_bytes, list[bytes]()
         async with aclosing(read(offset_bytes)) as source:
@@ -237,7 +228,7 @@ class Feed:
         if pieces:
             yield b"".join(pieces)
 
-    async def _take_known(self, write: _Write) -> None:
+    async def _take_known(self, step: OnData) -> None:
         """Go through what earlier readers got, as far as it is here or at a peer without a gap."""
         manifest, transfer = self.manifest, self.transfer
         while (offset_bytes := self.offset_bytes) < manifest.size_bytes:
@@ -250,12 +241,18 @@ class Feed:
             data = await in_thread(self._store.read_range, manifest.id, offset_bytes, length_bytes)
             if not data:
                 return
-            await self._write(write, [data])
+            await self._store_after(step, [data])
 
-    async def _write(self, write: _Write, pieces: list[bytes]) -> None:
+    async def _store_after(self, step: OnData, pieces: list[bytes]) -> None:
+        """Give pieces to `step`, and store and offer all that is cut by then."""
+
+        def store() -> list[int]:
+            for piece in pieces:
+                step(piece)
+            return self._writer.store()
+
         self.wish.require_running()
-        ready = await in_thread(lambda: [index for piece in pieces for index in write(piece)])
-        if ready:
+        if ready := await in_thread(store):
             self._driver.tell(ChunksFound(swarm_key_of(self.manifest.id), tuple(ready)))
         self.transfer.progress_s = self._driver.now()
         self.transfer.wake()

@@ -131,7 +131,7 @@ class Steps(StoreSteps):
         manifest = transfer.manifest
         converting = owned.wishes.get(begin.converting) if begin.converting else None
         assert manifest is not None
-        if manifest.is_provisional and begin.lead.kind is HoldKind.NOTICE:
+        if manifest.is_provisional and begin.lead.kind in (HoldKind.NOTICE, HoldKind.UPLOAD):
             await self._require_first_reading(manifest)
         provisional = await self._end_provisional(owned, converting) if converting else None
         # a cancelled download could still put an older version in this place, and has its space
@@ -153,8 +153,6 @@ class Steps(StoreSteps):
             converting.end_conversion()
         transfer.begun_s = self._clock.now()
         transfer.wake()
-        for key in transfer.reader_keys:
-            self._store.accept_reader(manifest.id, key)
         if not have.complete:
             await self._predecessors.offer_stored(transfer, manifest)
         if have.complete or manifest.is_provisional or provisional is not None:
@@ -178,8 +176,8 @@ class Steps(StoreSteps):
         return target
 
     async def _require_first_reading(self, manifest: Manifest) -> None:
-        """Raise UsageError if most of the files of an early download have come with an earlier
-        provisional download. Only the final artifact can tell whether those are the same bytes."""
+        """Raise UsageError if most of the files of a provisional download have come with an
+        earlier one. Only the final artifact can tell whether those are the same bytes."""
         if (earlier := await in_thread(self._store.mostly_here, manifest)) is not None:
             stored = await in_thread(self._store.find, earlier)
             is_repeated = stored is not None and stored.size_bytes == manifest.size_bytes

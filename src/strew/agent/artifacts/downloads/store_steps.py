@@ -84,7 +84,7 @@ class StoreSteps:
         return WorkDone()
 
     async def _locate(self, owned: Owned, transfer: Transfer) -> Located:
-        manifest = transfer.manifest or owned.manifest or await self._find_manifest(owned, transfer)
+        manifest = owned.manifest or transfer.manifest or await self._find_manifest(owned, transfer)
         if manifest.id != owned.artifact:
             raise IntegrityError(f"manifest of {owned.artifact} has another digest")
         owned.manifest = manifest

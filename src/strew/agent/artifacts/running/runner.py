@@ -292,13 +292,13 @@ class Artifacts:
 
     def receive(self, manifest: Manifest, publisher: HostPort) -> Wish:
         """Download an artifact from the process that publishes it, and become its origin. It takes
-        over a provisional upload of the same file."""
-        head_starts = (
+        over the provisional upload of that process."""
+        provisional = (
             wish
             for transfer in self.running.values()
             if transfer.manifest is not None and transfer.is_provisional
             for wish in self._owned[transfer.artifact].wishes.values()
-            if wish.hold.kind is HoldKind.UPLOAD and wish.hold.sources[0][0] == publisher[0]
+            if wish.hold.kind is HoldKind.UPLOAD and wish.hold.sources[0] == publisher
             if (transfer.manifest.name, transfer.manifest.size_bytes)
             == (manifest.name, manifest.size_bytes)
         )
@@ -308,7 +308,7 @@ class Artifacts:
             manifest=manifest,
             sources=(publisher,),
             only_sources=True,
-            converts=None if manifest.is_provisional else next(head_starts, None),
+            converts=None if manifest.is_provisional else next(provisional, None),
         )
 
     def revoke(self, artifact: ArtifactId, kinds: Iterable[HoldKind]) -> None:
@@ -322,7 +322,8 @@ class Artifacts:
     # --- swarms ----------------------------------------------------------------------------------
 
     def serve(self, manifest: Manifest, *, origin: bool, listed: bool = True) -> None:
-        """Offer peers an artifact of which the store has an intact complete copy."""
+        """Offer peers an artifact of which the store has an intact complete copy, or which it
+        serves from a source that is still being read."""
         self._own(manifest.id).manifest = manifest
         self.tell(manifest.id, CopyFound(Serving(listed, origin)))
 
@@ -557,7 +558,8 @@ class Artifacts:
     def _chunks(self, owned: Owned, terms: Terms) -> Bitfield:
         assert owned.manifest is not None
         count = owned.manifest.chunk_count
-        if terms.chunks is not Chunks.STORED:
+        is_growing_source = owned.manifest.is_provisional and owned.life.serving is not None
+        if terms.chunks is not Chunks.STORED and not is_growing_source:
             return Bitfield.full(count) if terms.chunks is Chunks.ALL else Bitfield(count)
         try:
             have = self._store.bitfield(owned.artifact)
@@ -609,8 +611,8 @@ class Artifacts:
     def _attach(self, wish: Wish, transfer: Transfer) -> None:
         wish.transfer = transfer
         transfer.holder = wish.holder or transfer.holder
-        if isinstance(wish.manifest, Manifest):
-            transfer.locate(wish.manifest)
+        if isinstance(wish.manifest, Manifest):  # a provisional one must stay the same object
+            transfer.locate(self._own(wish.artifact).manifest or transfer.manifest or wish.manifest)
         if wish.provisional is not None:
             transfer.started_s = min(transfer.started_s, wish.provisional.started_s)
             wish.provisional.successor = transfer

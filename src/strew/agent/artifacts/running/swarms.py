@@ -71,7 +71,7 @@ class Swarms:
         self._driver.tell(
             Opened(
                 artifact,
-                manifest.wire_lengths(),
+                manifest.lengths,
                 have,
                 terms.origin,
                 terms.sources,

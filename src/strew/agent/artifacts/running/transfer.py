@@ -88,8 +88,8 @@ class Transfer(Struct, eq=False):
 
     reader_keys: set[bytes] = field(default_factory=set)
     """The keys of the later readers of a provisional artifact."""
-    unknown_seals: int = 0
-    """How many chunks were dropped because their reader was not among `reader_keys`."""
+    refused_batches: int = 0
+    """How often batches of digests were dropped, as when their reader is not in `reader_keys`."""
     successor: Transfer | None = None
     """The transfer that takes over the data of this provisional one."""
 

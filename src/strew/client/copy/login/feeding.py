@@ -189,7 +189,9 @@ class Feeder:
             or (question.needs_all and await self._needs_node(all_bytes))
             or (question.about == "digests" and size_bytes > COMPARED_BYTES_MAX)
         ):
+            self._host.lacks_all = question.needs_all and not question.needs_node
             return False
+        self._all.offer.growth.release()
         answers = await self._all.offer.answers()
         match question.about:
             case "data":
