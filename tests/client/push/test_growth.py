@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.push import growth
+from strew.client.push import growth, notice
 from strew.errors import InputChangedError
 from strew.store.ingest.cutting import Cutting
 from tests.cli.followed import fleet_with_node
@@ -43,6 +43,7 @@ class Reading:
         monkeypatch.setattr(Cutting, "run", held)
         for name in ("LARGE_BYTES", "SLOW_BYTES", "FILE_BYTES_MIN"):
             monkeypatch.setattr(growth, name, 1)
+        monkeypatch.setattr(notice, "LARGE_BYTES", 1)
 
     def _has_sent(self):
         self.sent_bytes = sum(
@@ -86,7 +87,7 @@ def installed(fleet, name):
     return path
 
 
-@pytest.mark.parametrize("flags", [(), ("--times", "own")], ids=["format 1", "format 2"])
+@pytest.mark.parametrize("flags", [(), ("--times", "keep")], ids=["format 1", "format 2"])
 def test_a_folder_and_its_update_leave_while_they_are_read(fleet, reading, flags):
     name = f"model{len(flags)}"
     source, reading.awaited_bytes = write_model(fleet.folder / name, len(flags)), 6 * MIB
@@ -94,10 +95,9 @@ def test_a_folder_and_its_update_leave_while_they_are_read(fleet, reading, flags
     assert portrait(installed(fleet, name)) == portrait(source)
     inode = (installed(fleet, name) / "one").stat().st_ino
 
-    with (source / "three").open("r+b") as file:
-        file.write(random.Random(name).randbytes(MIB))
-    reading.awaited_bytes = MIB // 2
-    assert MIB <= pushed(fleet, name, f"app:{name}-2", *flags)["new_bytes"] < 1.3 * MIB
+    (source / "three").write_bytes(random.Random(name).randbytes(2 * MIB))
+    reading.awaited_bytes = 1.7 * MIB
+    assert 2 * MIB <= pushed(fleet, name, f"app:{name}-2", *flags)["new_bytes"] < 2.2 * MIB
     assert portrait(installed(fleet, name)) == portrait(source)
     assert (installed(fleet, name) / "one").stat().st_ino == inode
 
