@@ -27,6 +27,7 @@ from strew.agent.parts import Core, Network, Storage
 from strew.agent.process import ActionHandlers, OnTransfer
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import FollowersOf, Notices, no_followers
+from strew.agent.requests.posted import PostedChunks
 from strew.agent.requests.transfers import TransferRequests
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.fleet import FleetHandlers
@@ -204,6 +205,11 @@ class OriginProcess(MeteredProcess):
             self.hand_made,
             fleet.nodes,
         )
+        links = self._network.links
+
+        def is_limited() -> bool:
+            return self.rates.limits_downloads or links.are_confined()
+
         transfers = TransferRequests(
             self.driver,
             self.swarms,
@@ -215,6 +221,7 @@ class OriginProcess(MeteredProcess):
             self.priorities,
             self.repairs,
             self.retention,
+            PostedChunks(self.driver, self.artifacts, is_limited, links.take_posted),
         )
         return {
             **self._peer_handlers(gate),

@@ -586,11 +586,11 @@ class DiskStore:
         if not is_kept:
             self.abandon(artifact)
 
-    def mostly_here(self, manifest: Manifest) -> ArtifactId | None:
-        """A provisional artifact that has written half of the files of this one. That may be this
-        one, if it was closed, because its digests are lost then."""
+    def mostly_here(self, manifest: Manifest, share: float = 0.5) -> ArtifactId | None:
+        """A provisional artifact that has written this share of the files of this one. That may be
+        this one, if it was closed, because its digests are lost then."""
         for overlap in LocalContent(self._catalogue, manifest).overlaps(provisional=True):
-            if 2 * len(overlap.chunks) >= manifest.chunk_count and not overlap.is_remnant:
+            if len(overlap.chunks) >= share * manifest.chunk_count and not overlap.is_remnant:
                 return overlap.row.artifact
         return None
 

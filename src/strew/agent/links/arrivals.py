@@ -25,7 +25,7 @@ from strew.net.payload.lane import Lane
 from strew.net.payload.passing import PassingChunk
 from strew.net.payload.payload_loops import DataLoop, Lent
 from strew.net.payload.receiving import SliceBuffer
-from strew.protocol.codec import RUN_CHUNKS_MAX, SLICE_BYTES_MAX, SLOW_RUN_S, ChunkHeader
+from strew.protocol.codec import SLICE_BYTES_MAX, SLOW_RUN_S, ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
@@ -37,6 +37,7 @@ from strew.protocol.messages import (
 from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
+from strew.tasks import in_thread
 from strew.telemetry.protocol import ChunkSource
 
 APART_BYTES_MIN = 256 << 10
@@ -50,8 +51,6 @@ CHUNK_LOCKS = 64
 """The number of locks for storing chunks. Two threads may receive the same chunk. They store it one
 after the other: else the second could still be writing when the artifact is installed. Lower: other
 chunks wait for each other."""
-
-assert CHUNK_LOCKS >= RUN_CHUNKS_MAX  # a run takes no lock twice
 
 _log = Logger(__name__)
 
@@ -187,6 +186,20 @@ class Arrivals:
         for lane in lanes:
             lane.data_loop.run(self._drop_all, lane)
         return is_unfinished
+
+    async def take_posted(self, manifest: Manifest, run: range, data: memoryview) -> bool:
+        """Store chunks that a publisher has sent in a request. Returns False, and stores none, if
+        one is wrong or is here already. Raises DiskError and NotFoundError."""
+        artifact, source = manifest.id, ChunkSource.ORIGIN
+        try:
+            if not await in_thread(self._put_run, artifact, run, data):
+                return False
+        except DiskError as error:
+            self._on_disk_error(artifact, error)
+            raise
+        self._sampler.chunk_received(artifact, run.start, source, len(data), 0, len(run))
+        self._metrics.chunk_received(source, len(data), 0)
+        return True
 
     def _began(
         self, link: PeerLink, arrival: Arrival, event: ChunkArriving, is_taken: bool
@@ -385,19 +398,20 @@ class Arrivals:
         if arrival.written_bytes:
             return False
         run = manifest.chunks_of(manifest.offset(arrival.index), len(data))
-        if manifest.run_bytes(run) != len(data):
+        if manifest.run_bytes(run) != len(data) or not self._put_run(arrival.artifact, run, data):
             return False
-        locks = [self._chunk_locks[each] for each in sorted([i % CHUNK_LOCKS for i in run])]
+        arrival.index = run.stop
+        return True
+
+    def _put_run(self, artifact: ArtifactId, run: range, data: memoryview) -> bool:
+        locks = [self._chunk_locks[each] for each in sorted({i % CHUNK_LOCKS for i in run})]
         for lock in locks:
             lock.acquire()
         try:
-            is_written = self._store.put_run(arrival.artifact, run, data)
+            return self._store.put_run(artifact, run, data)
         finally:
             for lock in locks:
                 lock.release()
-        if is_written:
-            arrival.index = run.stop
-        return is_written
 
     def _write(self, arrival: Arrival, data: memoryview) -> int:
         """Write as much of the data as belongs to the present chunk. Returns how much that is."""

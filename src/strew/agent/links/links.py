@@ -150,6 +150,7 @@ class Links:
             artifacts.on_write_failed,
             self._on_stored,
         )
+        self.take_posted = self._arrivals.take_posted
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
         """The function that carries out each type of action."""

@@ -16,6 +16,7 @@ from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.installer import Installer
 from strew.agent.observe.sampling import Sampler
 from strew.agent.requests.notices import Notices
+from strew.agent.requests.posted import PostedChunks
 from strew.api.formats.values import (
     FetchRequest,
     NoticeRequest,
@@ -54,6 +55,7 @@ class TransferRequests:
         priorities: Priorities,
         repairs: Repairs,
         retention: Retention,
+        posted: PostedChunks,
     ) -> None:
         self._driver = driver
         self._swarms = swarms
@@ -65,6 +67,7 @@ class TransferRequests:
         self._priorities = priorities
         self._repairs = repairs
         self._retention = retention
+        self._posted = posted
 
     async def fetch(self, request: FetchRequest) -> Report:
         gossip = self._driver.node.gossip if self._driver.node is not None else None
@@ -85,10 +88,20 @@ class TransferRequests:
             ).transfer
         return self._report(transfer)
 
-    def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
+    async def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
         transfer = self._artifacts.receive(manifest, source).transfer
         transfer.uploaded_as = reference
-        return self._report(transfer)
+        if source.port:
+            return self._report(transfer)
+        await self._posted.ready(transfer)
+        return self._with_wanted(transfer)
+
+    async def take(self, artifact: ArtifactId, first: int, data: bytes) -> Report:
+        return self._with_wanted(await self._posted.take(artifact, first, data))
+
+    def _with_wanted(self, transfer: Transfer) -> Report:
+        wanted = self._posted.wanted(transfer)
+        return self._report(transfer) | {"wanted": (wanted.start, wanted.stop)}
 
     async def verify(self, artifact: ArtifactId) -> VerificationReport:
         manifest = self._swarms.manifests.get(swarm_key_of(artifact))

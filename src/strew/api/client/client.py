@@ -602,14 +602,22 @@ class NodeClient(Connection):
         self, manifest: Manifest, port: int, name: Name | None = None
     ) -> TransferReport:
         """Have the node download an artifact from this machine's `port` and become its origin. With
-        the `name` that it will get, a token without the right to it is refused at once.
+        the `name` that it will get, a token without the right to it is refused at once. With
+        port 0 it waits for `post_chunks`.
 
         Repeat the request to get the progress.
         """
-        path = f"/api/v1/uploads/{manifest.id}?port={port}"
-        if name is not None:
-            path += f"&name={quote(str(name))}"
+        query = {"port": port, "name": name}
+        path = f"/api/v1/uploads/{manifest.id}?{urlencode({k: v for k, v in query.items() if v})}"
         body = await self._exchange("PUT", path, data=manifest.raw, within_s=MANIFEST_WITHIN_S)
+        return self._decode(body, TransferReport)
+
+    async def post_chunks(
+        self, artifact: ArtifactId, name: Name, first: int, data: bytes
+    ) -> TransferReport:
+        """Send consecutive chunks of an upload that has begun."""
+        path = f"/api/v1/uploads/{artifact}/chunks?{urlencode({'first': first, 'name': name})}"
+        body = await self._exchange("PUT", path, data=data, within_s=MANIFEST_WITHIN_S)
         return self._decode(body, TransferReport)
 
     async def verify(self, artifact: ArtifactId, name: Name) -> VerificationReport:

@@ -51,6 +51,9 @@ HELD: Final = "held"
 DETACHED: Final = "detached"
 """GET an envelope: the caller has the manifest, so the payload may be empty."""
 
+FIRST: Final = "first"
+"""The query parameter with the index of the first chunk in a request."""
+
 PORT: Final = "port"
 """The port at which the caller serves what it has: of an upload, or for redirects to it."""
 
@@ -594,6 +597,12 @@ class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
     received_bytes: int = 0
     telemetry: SwarmTelemetry | None = None
     """Details, with the timeline once the transfer is over."""
+    wanted: tuple[Count, Count] = (0, 0)
+    """The first index and the end of the next chunks that the publisher may send in a request."""
+
+
+POSTED_BYTES_MAX: Final = 4 << 20
+"""The largest artifact whose chunks are uploaded in requests."""
 
 
 PADDING_CHARS_MAX: Final = 16 << 10

@@ -10,6 +10,9 @@ from aiohttp import web
 
 from strew import clocks
 from strew.api.formats.values import (
+    FIRST,
+    PORT,
+    POSTED_BYTES_MAX,
     FetchRequest,
     NoticeRequest,
     PriorityRequest,
@@ -48,9 +51,14 @@ class Transfers(Protocol):
     async def fetch(self, request: FetchRequest) -> Report:
         """Begin to download an artifact. Raises DeniedError or UsageError."""
 
-    def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
+    async def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
         """Download a published artifact from its publisher at `source`, to be its origin.
-        `reference` is the name that it is going to get, or empty."""
+        `reference` is the name that it is going to get, or empty. With port 0, the publisher sends
+        chunks in requests."""
+
+    async def take(self, artifact: ArtifactId, first: int, data: bytes) -> Report:
+        """Store consecutive chunks of an upload. Raises NotFoundError if it does not take any
+        now, and IntegrityError for bytes that are not these chunks."""
 
     async def verify(self, artifact: ArtifactId) -> VerificationReport:
         """Hash the copy of an artifact, unless that is under way, and wait a moment for the
@@ -120,6 +128,7 @@ class TransferHandlers:
         return {
             "fetch": self._fetch,
             "take": self._receive,
+            "take-chunks": self._take_chunks,
             "verify": self._verify,
             "notice": self._give_notice,
             "priority": self._set_priority,
@@ -137,21 +146,29 @@ class TransferHandlers:
 
     async def _receive(self, request: web.Request) -> web.Response:
         """Begin to receive an upload. The body is the manifest, `port` in the query is that of the
-        publisher; its address is that of this connection."""
+        publisher; its address is that of this connection. Without a port, requests follow."""
         artifact = parse_artifact_id(request.match_info["id"])
         manifest = await parse_manifest(await body_of(request, MANIFEST_BYTES_MAX))
         if manifest.id != artifact:
             raise UsageError(f"the uploaded manifest is not that of {artifact}")
         note_sent(artifact)
-        source = Address(str(request.remote), port_of(request))
+        source = Address(str(request.remote), port_of(request) if PORT in request.query else 0)
         reference = named_in(request) or ""
-        report = self._transfers.receive(manifest, source, reference)
+        report = await self._transfers.receive(manifest, source, reference)
         now = self._clock()
         known = self._uploads.pop(artifact, None)
         begun_s = known.begun_s if known is not None else now
         self._uploads[artifact] = Upload(manifest, reference, begun_s, now)
         self._drop_old_uploads()
         return json_response(report)
+
+    async def _take_chunks(self, request: web.Request) -> web.Response:
+        artifact, first = parse_artifact_id(request.match_info["id"]), request.query.get(FIRST, "")
+        if not (first.isascii() and first.isdigit() and len(first) < 10):
+            raise UsageError(f"'{FIRST}' must be the index of a chunk")
+        check_readable(artifact)
+        data = await body_of(request, POSTED_BYTES_MAX)
+        return json_response(await self._transfers.take(artifact, int(first), data))
 
     async def _verify(self, request: web.Request) -> web.Response:
         artifact = parse_artifact_id(request.match_info["id"])

@@ -36,6 +36,7 @@ from strew.api.formats.values import (
     DETACHED,
     DIRECT,
     DRAFT,
+    FIRST,
     HELD,
     OF_MACHINE,
     OF_NAME,
@@ -275,6 +276,12 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         TransferReport,
         BYTES,
         query=(PORT,),
+    ),
+    "take-chunks": DescribedOperation(
+        "Give this node consecutive chunks of an upload, from the one with the index `first`.",
+        TransferReport,
+        BYTES,
+        query=(FIRST,),
         needs_query=True,
     ),
     "import": DescribedOperation(
@@ -415,6 +422,8 @@ def _parameters(row: Route, operation: DescribedOperation) -> list[Schema]:
         schema: Schema = {"type": "string"}
         if name == PORT:
             schema = {"type": "integer", "minimum": 1, "maximum": 65535}
+        elif name == FIRST:
+            schema = {"type": "integer", "minimum": 0}
         required = operation.needs_query
         found.append({"name": name, "in": "query", "required": required, "schema": schema})
     return found

@@ -35,7 +35,7 @@ _AIOHTTP: Final = regex(r"Python/[0-9.]+ aiohttp/\S+", re.ASCII)
 _FOR_ALL: Final = PLAIN | {"metrics", "targets"}
 """The operations that answer any protocol."""
 
-_OWN_OPERATIONS: Final = frozenset(("join-challenge", "take"))
+_OWN_OPERATIONS: Final = frozenset(("join-challenge", "take", "take-chunks"))
 """Besides those of Pass.JOIN, the operations that only strew can use."""
 
 _KEY_TOKEN: Final = regex(r"([rnp])\.[0-9a-f]{64}", re.ASCII)

@@ -12,7 +12,6 @@ from strew.client.push.notice import UploadNotice
 from strew.client.push.upload import PublishingNode
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, ProtocolError, StrewError
-from strew.protocol.messages import Dial
 
 if TYPE_CHECKING:
     from strew.agent.process import Process
@@ -49,7 +48,6 @@ class _Origin(Receiver):
     async def begin(self, manifest: Manifest) -> None:
         await self._notice.before_sending(manifest.id)
         await self._client.upload(manifest, self._node.address[1], self._to.name)
-        self._node.driver.carry_out([Dial(*self._client.address)])
 
     async def attend(self, manifest: Manifest) -> None:
         if self._notice.is_due(manifest.size_bytes):

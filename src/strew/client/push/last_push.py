@@ -69,6 +69,7 @@ class LastPush:
     ) -> None:
         self.given = given
         """The path of `--base`."""
+        self.has_bases = bool(bases)
         self._source = source
         self._path = path
         self._part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None

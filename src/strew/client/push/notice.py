@@ -44,6 +44,7 @@ class UploadNotice:
         priority: PriorityRequest = USUAL,
     ) -> None:
         self.name = name
+        self.is_background = priority.background
         self._priority = priority
         self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None

@@ -1,11 +1,9 @@
 """Uploads a file to its origin, the process that `strew push` connects to.
 
-A node and its store are imported when the upload begins: the help does not need them, nor does a
-name for a stored artifact.
-
-The upload is a download by the origin from that node, so it is verified and resumable like any
-other. The publisher needs no open port, and can leave afterwards. The price is that the file passes
-one more disk, and that its name waits until all of it is there.
+A small upload travels in requests (`posting`). Any other one is a download by the origin from a
+node, which is imported only then. Either way it is verified and resumable like any other.
+The publisher needs no open port, and can leave afterwards. The price is that the file passes one
+more disk, and that its name waits until all of it is there.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import StoppingError
-from strew.api.formats.values import ProbeRequest, TransferReport
+from strew.api.formats.values import POSTED_BYTES_MAX, ProbeRequest, TransferReport
 from strew.client.access import needs_publish_token
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
@@ -29,6 +27,7 @@ from strew.client.output.text import one_line
 from strew.client.push.last_push import LastPush
 from strew.client.push.local_input import LocalInput, require_unchanged
 from strew.client.push.notice import UploadNotice
+from strew.client.push.posting import post
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import (
@@ -59,6 +58,8 @@ files."""
 LAST_PAUSES = Backoff(0.005, 0.02)
 """Like PAUSES, at the end of an upload, when machines that have everything wait for the name."""
 
+LINK_LOOK_S = 0.002
+
 UPLOADING = "to upload files"
 
 VERIFYING = "the origin verifies its copy"
@@ -88,7 +89,7 @@ class PublishingNode:
     needed, and again after `aclose`."""
 
     def __init__(self, settings: Settings, store: DiskStore) -> None:
-        self._settings, self._store = settings, store
+        self.settings, self._store = settings, store
         self._stack = contextlib.AsyncExitStack()
         self._running: tuple[Address, Process] | None = None
 
@@ -103,7 +104,7 @@ class PublishingNode:
         with without_collection():
             from strew.agent.roles.guest import open_guest
 
-        settings = msgspec.structs.replace(self._settings, listen=listen_towards(origin))
+        settings = msgspec.structs.replace(self.settings, listen=listen_towards(origin))
         at = settings.at if origin in settings.at else (origin,)  # a node has named it
         keyring = keyring_for(settings, *at)
         if not await keyring.certify(origin):
@@ -111,6 +112,12 @@ class PublishingNode:
         node = await self._stack.enter_async_context(open_guest(settings, self._store, keyring))
         # if the origin is elsewhere, nodes of this machine download from this process
         node.port.exempts_own_machine = node.buckets.up.limited and await _is_elsewhere(origin)
+        # Before the origin hears of this node: it would answer only after its own dial, which a
+        # firewall may drop. If this one fails, the origin's may succeed.
+        node.driver.carry_out([Dial(*origin)])
+        until_s = node.now() + REDIAL_S
+        while not node.port.links and node.now() < until_s:
+            await asyncio.sleep(LINK_LOOK_S)
         return node
 
     async def aclose(self) -> None:
@@ -147,19 +154,10 @@ async def upload(
     progress = out.progress()
     try:
         async with contextlib.aclosing(node):
-            agent = await node.towards(client.address)
-            agent.artifacts.serve(manifest, origin=False)
-            warn_of_node_certificate(agent, out)
-            if last_push is not None:
-                last_push.attach(agent.packs)
-            first = await client.upload(manifest, agent.address[1], notice.name)
-            # the origin connects to this machine; if a firewall prevents it, use this connection
-            agent.driver.carry_out([Dial(*client.address)])
-            last = await _wait_for_origin(client, source, first, progress, agent, notice, out)
-            if last_push and last_push.given and agent.packs.lacks_base(manifest.id):
-                out.warn(f"--base {last_push.given!r} is not the origin's last version: no patch")
-            for fallback in agent.fallbacks:
-                out.warn(f"{fallback.cause} ({fallback.remedy})")
+            sending = _Sending(node, client, source, notice, last_push, out)
+            first, latest = await sending.begin()
+            last = await _wait_for_origin(client, source, latest, progress, sending, notice, out)
+            sending.warn()
             # the origin's transfer may have begun with a push that was interrupted
             return Uploaded(
                 min(manifest.size_bytes, max(0, last.fetched_bytes - first.fetched_bytes)),
@@ -167,6 +165,59 @@ async def upload(
             )
     finally:
         progress.close()
+
+
+class _Sending:
+    """Gets the chunks of one upload to its origin: by requests, or else by a node."""
+
+    def __init__(
+        self,
+        node: PublishingNode,
+        client: NodeClient,
+        source: LocalInput,
+        notice: UploadNotice,
+        last_push: LastPush | None,
+        out: Listener,
+    ) -> None:
+        self._node, self._client, self._source, self._notice = node, client, source, notice
+        self._last_push, self._out = last_push, out
+        self.agent: Process | None = None
+        """The node, once the origin has been told of it."""
+
+    async def begin(self) -> tuple[TransferReport, TransferReport]:
+        """Begin the upload, and send requests for as long as that pays. Returns the first report of
+        the origin, and the latest."""
+        settings, manifest, last = self._node.settings, self._source.manifest, self._last_push
+        is_limited = settings.rate_up_bytes_per_s or settings.site_rate_bytes_per_s
+        is_limited = is_limited or settings.background or self._notice.is_background
+        may_patch = settings.pack == "always" or (last is not None and last.has_bases)
+        if is_limited or may_patch or manifest.size_bytes > POSTED_BYTES_MAX:
+            first = await self.connect()
+            return first, first
+        first = await self._client.upload(manifest, 0, self._notice.name)
+        return first, await post(self._client, self._source, self._notice.name, first)
+
+    async def connect(self) -> TransferReport:
+        """Have the origin download from the node. Returns its report."""
+        client, manifest = self._client, self._source.manifest
+        agent = await self._node.towards(client.address)
+        agent.artifacts.serve(manifest, origin=False)
+        warn_of_node_certificate(agent, self._out)
+        if self._last_push is not None:
+            self._last_push.attach(agent.packs)
+        report = await client.upload(manifest, agent.address[1], self._notice.name)
+        self.agent = agent
+        return report
+
+    def warn(self) -> None:
+        """Say what has made the upload slower or costlier."""
+        if (agent := self.agent) is None:
+            return
+        given = self._last_push.given if self._last_push is not None else None
+        if given and agent.packs.lacks_base(self._source.manifest.id):
+            self._out.warn(f"--base {given!r} is not the origin's last version: no patch")
+        for fallback in agent.fallbacks:
+            self._out.warn(f"{fallback.cause} ({fallback.remedy})")
 
 
 async def is_intact_at(
@@ -195,7 +246,7 @@ async def _wait_for_origin(
     source: LocalInput,
     report: TransferReport,
     progress: TransferListener,
-    agent: Process,
+    sending: _Sending,
     notice: UploadNotice,
     out: Listener,
 ) -> TransferReport:
@@ -211,9 +262,12 @@ async def _wait_for_origin(
         if report.stage == "failed":
             raise _refusal(client, report)
         await require_unchanged(source.store, manifest.id)
+        if sending.agent is None and not _has_all(report):
+            report, linked_s = await sending.connect(), now()
+            continue
         if notice.is_due(manifest.size_bytes):
             await notice.give(manifest)
-        if agent.port.links:
+        if (agent := sending.agent) is None or agent.port.links:
             linked_s = now()
         elif now() - linked_s > REDIAL_S:
             await agent.protection.keyring.recheck(client.address)
@@ -224,7 +278,7 @@ async def _wait_for_origin(
         if report.stage == "paused" and not has_warned:
             out.warn(f"the upload is paused at origin {client.address}: {one_line(report.reason)}")
             has_warned = True
-        if timer.idle_s(now()) > waiting.UPLOAD_S:
+        if agent is not None and timer.idle_s(now()) > waiting.UPLOAD_S:
             raise await _stalled(client, report, agent.address[1])
         done = timer.most_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
         note = f"to the origin, {report.stage}" if report.stage != "fetching" else "to the origin"
@@ -241,6 +295,11 @@ async def _wait_for_origin(
     )
     progress.update(manifest.name, whole)
     return report
+
+
+def _has_all(report: TransferReport) -> bool:
+    is_full = report.stage == "fetching" and report.have_chunks == report.chunk_count
+    return is_full or report.stage == "finishing"
 
 
 def _pauses(report: TransferReport) -> Backoff:

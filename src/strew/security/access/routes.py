@@ -137,6 +137,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/user-certificates", "certify-user", PUBLISH),
     Route("PUT", f"{_V1}/artifacts/{{id}}/manifest", "upload", PUBLISH),
     Route("PUT", f"{_V1}/uploads/{{id}}", "take", PUBLISH, scoped=True),
+    Route("PUT", f"{_V1}/uploads/{{id}}/chunks", "take-chunks", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/verifications/{{id}}", "verify", PUBLISH, held=True, scoped=True),
     Route("POST", f"{_V1}/imports", "import", PUBLISH, held=True, scoped=True),
     Route("PUT", f"{_V1}/priorities/{{id}}", "priority", PUBLISH, scoped=True),

@@ -132,7 +132,7 @@ class Steps(StoreSteps):
         converting = owned.wishes.get(begin.converting) if begin.converting else None
         assert manifest is not None
         if manifest.is_provisional and begin.lead.kind in (HoldKind.NOTICE, HoldKind.UPLOAD):
-            await self._require_first_reading(manifest)
+            await self._require_first_reading(manifest, begin.lead.kind)
         provisional = await self._end_provisional(owned, converting) if converting else None
         # a cancelled download could still put an older version in this place, and has its space
         await self._artifacts.until_left(begin.lead.rank)
@@ -175,10 +175,12 @@ class Steps(StoreSteps):
                 abandon_elsewhere(store, manifest.id, target)
         return target
 
-    async def _require_first_reading(self, manifest: Manifest) -> None:
+    async def _require_first_reading(self, manifest: Manifest, kind: HoldKind) -> None:
         """Raise UsageError if most of the files of a provisional download have come with an
-        earlier one. Only the final artifact can tell whether those are the same bytes."""
-        if (earlier := await in_thread(self._store.mostly_here, manifest)) is not None:
+        earlier one. Only the final artifact can tell whether those are the same bytes. For an upload
+        any part counts, because its link would carry that part twice."""
+        share = 0.0 if kind is HoldKind.UPLOAD else 0.5
+        if (earlier := await in_thread(self._store.mostly_here, manifest, share)) is not None:
             stored = await in_thread(self._store.find, earlier)
             is_repeated = stored is not None and stored.size_bytes == manifest.size_bytes
             if is_repeated and earlier != manifest.id:  # else it may be of an unrelated push

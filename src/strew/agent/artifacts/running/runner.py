@@ -292,13 +292,14 @@ class Artifacts:
 
     def receive(self, manifest: Manifest, publisher: HostPort) -> Wish:
         """Download an artifact from the process that publishes it, and become its origin. It takes
-        over the provisional upload of that process."""
+        over the provisional upload of the same files from that machine. A publisher with port 0
+        sends its chunks in requests."""
         provisional = (
             wish
             for transfer in self.running.values()
             if transfer.manifest is not None and transfer.is_provisional
             for wish in self._owned[transfer.artifact].wishes.values()
-            if wish.hold.kind is HoldKind.UPLOAD and wish.hold.sources[0] == publisher
+            if wish.hold.kind is HoldKind.UPLOAD and publisher[0] in dict(wish.hold.sources)
             if (transfer.manifest.name, transfer.manifest.size_bytes)
             == (manifest.name, manifest.size_bytes)
         )
@@ -306,7 +307,7 @@ class Artifacts:
             manifest.id,
             HoldKind.UPLOAD,
             manifest=manifest,
-            sources=(publisher,),
+            sources=(publisher,) if publisher[1] else (),
             only_sources=True,
             converts=None if manifest.is_provisional else next(provisional, None),
         )
@@ -592,6 +593,7 @@ class Artifacts:
             max(0, counters.get(key, 0) - owned.counted.get(key, 0))
             for key in ("received_bytes", "received_origin_bytes", "received_saved_bytes")
         )
+        transfer.fetched_bytes += transfer.posted_bytes
 
     def carry_over(self, provisional: ArtifactId, final: Owned) -> None:
         """Carry the counters of a provisional artifact's swarm over to its final artifact."""

@@ -102,6 +102,8 @@ class Transfer(Struct, eq=False):
     """When the last chunk came, or the wait for the first began."""
     reused_bytes: int = 0
     fetched_bytes: int = 0
+    posted_bytes: int = 0
+    """The part of `fetched_bytes` that came in the requests of a publisher."""
     fetched_origin_bytes: int = 0
     saved_bytes: int = 0
     bytes_by_source: dict[str, int] = field(default_factory=dict)

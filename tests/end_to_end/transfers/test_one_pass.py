@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from strew.store import disk
+from strew.store.ingest.cutting import Cutting
 from strew.store.system.reserve import RESERVE_BYTES
 from tests.end_to_end.access.enrolling import TRACKER, Computer
 from tests.virtual.disks import used_bytes
@@ -50,14 +50,17 @@ class Pushing:
 
 @pytest.fixture
 def fleet(virtual, monkeypatch):
-    def slowly(source, on_progress, known=None):
-        time.sleep(fleet.hashing_s)
-        return read(source, on_progress, known)
+    def slowly(cutting, found):
+        """All chunks are found at once, but the reading ends late."""
+        report(cutting, found)
+        if found.ends[-1] >= SIZE and cutting not in slowed:
+            slowed.add(cutting)
+            time.sleep(fleet.hashing_s)
 
-    read, fleet = disk.read_manifest, Pushing(virtual)
-    monkeypatch.setattr("strew.client.push.sources.LARGE_BYTES", SIZE)
-    monkeypatch.setattr("strew.client.push.notice.LARGE_BYTES", SIZE)
-    monkeypatch.setattr(disk, "read_manifest", slowly)
+    report, slowed, fleet = Cutting._report, set(), Pushing(virtual)
+    for name in ("growth.LARGE_BYTES", "growth.SLOW_BYTES", "notice.LARGE_BYTES"):
+        monkeypatch.setattr(f"strew.client.push.{name}", SIZE)
+    monkeypatch.setattr(Cutting, "_report", slowly)
     yield fleet
     assert not any(it.said("Traceback") for it in (fleet.tracker, fleet.laptop, *fleet.nodes))
 
