@@ -35,7 +35,7 @@ def main() -> None:
         work += [pool.submit(parent.send, fd) for parent in parents]
         runs = sum(each.result() for each in work)
     seconds = time.monotonic() - began_s
-    sent_bytes = len(children) * sum(map(manifest.wire_bytes, runs_of(manifest, 0)))
+    sent_bytes = len(children) * sum(map(manifest.run_bytes, runs_of(manifest, 0)))
     facts = {"seconds": seconds, "runs": runs, "sent_bytes": sent_bytes}
     print(json.dumps({"type": "result", **facts}), flush=True)
     signal.pause()  # the connections stay open until it is ended

@@ -41,9 +41,9 @@ def test_all_that_is_referred_to_is_there() -> None:
 
 def test_what_must_be_given_is_said() -> None:
     made = document(ROUTES)
-    take = made["paths"]["/api/v1/uploads/{id}"]["put"]
+    take = made["paths"]["/api/v1/uploads/{id}/chunks"]["put"]
     parameters = {parameter["name"]: parameter for parameter in take["parameters"]}
-    assert parameters["port"]["required"] and parameters["id"]["schema"]["pattern"]
+    assert parameters["first"]["required"] and parameters["id"]["schema"]["pattern"]
     publish = made["paths"]["/api/v1/names/{name}/{tag}"]["put"]
     schema = publish["requestBody"]["content"]["application/json"]["schema"]
     assert schema == {"$ref": "#/components/schemas/PublishRequest"}

@@ -55,7 +55,7 @@ def path_of(row: Route, artifact: str = ARTIFACT, name: str = "app/1") -> str:
     path = row.path.replace("{id}", artifact).replace("{token}", "0" * 16)
     path = path.replace("{node}", "0" * 32).replace("{name:.+}/{tag}", name)
     path = path.replace("{name:.+}", name.partition("/")[0]).replace("{path:.*}", "app.bin")
-    if row.op in ("take", "verify", "import", "priority"):
+    if row.op in ("take", "take-chunks", "verify", "import", "priority"):
         path += f"?name={name.replace('/', ':')}"
     return path.replace("{url:.+}", "http://127.0.0.1/")
 

@@ -176,7 +176,7 @@ async def test_every_route_admits_whom_its_row_names_and_nobody_else(
             query = {"token": kind.address} if kind.address else None
             status = await server.status(row, kind.token, kind.tls, method, query)
             expected = refusal(row, kind)
-            if row.op in ("token-new", "evict") and not is_tracker:  # it is no issuer
+            if row.op in ("token-new", "evict", "check") and not is_tracker:  # it signs nothing
                 expected = expected or 403
             assert (status if status in REFUSED else None) == expected, (
                 method,

@@ -59,7 +59,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("announce", "fetch"), Rule()),
     **dict.fromkeys(("telemetry", "readers", "certify", "probe"), Rule(cuts=False)),
     **dict.fromkeys(("upload", "take"), Rule()),  # the body shows that the caller has the artifact
-    **dict.fromkeys(("transfer", "verify", "priority"), Rule("id")),
+    **dict.fromkeys(("transfer", "take-chunks", "verify", "priority"), Rule("id")),
     "import": Rule("name", cuts=False),
     **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name")),
     **dict.fromkeys(

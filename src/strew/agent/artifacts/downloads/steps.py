@@ -177,8 +177,8 @@ class Steps(StoreSteps):
 
     async def _require_first_reading(self, manifest: Manifest, kind: HoldKind) -> None:
         """Raise UsageError if most of the files of a provisional download have come with an
-        earlier one. Only the final artifact can tell whether those are the same bytes. For an upload
-        any part counts, because its link would carry that part twice."""
+        earlier one. Only the final artifact can tell whether those are the same bytes. For an
+        upload any part counts, because its link would carry that part twice."""
         share = 0.0 if kind is HoldKind.UPLOAD else 0.5
         if (earlier := await in_thread(self._store.mostly_here, manifest, share)) is not None:
             stored = await in_thread(self._store.find, earlier)
