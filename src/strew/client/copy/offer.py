@@ -213,9 +213,11 @@ class Offer:
         self._files = files
         self._listed.set_result((len(files.scanned.entries), files.scanned.size_bytes))
         grows = is_first and self._settings.pack != "always" and self.share.push.base is None
-        read = partial(files.read, watch=self.growth.watch if grows else None)
+        watch = self.growth.watch if grows else None
         with closing(out.progress()) as progress:
-            await run_with_progress(read, progress, path.name, "reading")
+            await run_with_progress(
+                lambda step: files.read(step, watch), progress, path.name, "reading"
+            )
         self.growth.end()
         self._unfinished_when_read = await in_thread(files.unfinished)
         self.manifest, known = files.manifest, files.known

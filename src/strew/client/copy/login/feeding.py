@@ -184,14 +184,16 @@ class Feeder:
         the source is still being read."""
         self._choice.entries, all_bytes = await self._all.offer.listed()
         size_bytes = sum(length for _, _, length in question.ranges)
-        if self._host.can_run_node and (
+        uses_node = self._host.can_run_node and (
             question.needs_node
             or (question.needs_all and await self._needs_node(all_bytes))
             or (question.about == "digests" and size_bytes > COMPARED_BYTES_MAX)
-        ):
-            self._host.lacks_all = question.needs_all and not question.needs_node
+        )
+        self._host.lacks_all = uses_node and question.needs_all and not question.needs_node
+        if not self._host.lacks_all:  # it needs the whole manifest
+            self._all.offer.growth.release()
+        if uses_node:
             return False
-        self._all.offer.growth.release()
         answers = await self._all.offer.answers()
         match question.about:
             case "data":
