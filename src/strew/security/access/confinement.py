@@ -51,7 +51,10 @@ class Confinement:
     def admits_message(self, message: Wire) -> bool:
         """Whether a message of a peer is about the artifact, or about the link (swarm 0)."""
         own = self.excerpt or self.artifact
-        return own is None or self._is_growing or message.swarm in (0, swarm_key_of(own))
+        if own is None or self._is_growing or message.swarm in (0, swarm_key_of(own)):
+            return True
+        # else a host that has left the provisional swarm would still be sent its stream
+        return self.provisional is not None and message.swarm == swarm_key_of(self.provisional)
 
     def admits_name(self, record: Publication) -> bool:
         """Whether a record gives the artifact its name. Evictions are withdrawn names too."""

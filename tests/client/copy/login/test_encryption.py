@@ -64,9 +64,9 @@ def test_files_names_and_the_ticket_cannot_be_read(hosts, monkeypatch, host, pac
         monkeypatch.setattr(shells.Shell, "script", lambda self: shells.SAY_BARE)
     tickets, order_for = [], copying._order_for
 
-    def noting(request, offer, ticket):
+    def noting(request, offer, ticket, *more):
         tickets.extend(filter(None, [ticket.encode()]))
-        return order_for(request, offer, ticket)
+        return order_for(request, offer, ticket, *more)
 
     monkeypatch.setattr(copying, "_order_for", noting)
     done = copy(hosts, RECORDING, f"{host}:confidential", "--pack", pack)
