@@ -594,6 +594,19 @@ class DiskStore:
                 return overlap.row.artifact
         return None
 
+    def freeze(self, provisional: ArtifactId) -> int:
+        """Take no more chunks of a provisional artifact. Returns how many bytes it has."""
+        copy = self._catalogue.downloads.get(provisional)
+        if not isinstance(copy, ProvisionalCopy):
+            return 0
+        copy.freeze()
+        return sum(copy.manifest.lengths[index] for index in copy.have)
+
+    def superseded_by(self, manifest: Manifest) -> list[ArtifactId]:
+        """The provisional artifacts that interrupted pushes of the same files have left."""
+        overlaps = LocalContent(self._catalogue, manifest).overlaps(provisional=True)
+        return [overlap.row.artifact for overlap in overlaps if not overlap.is_remnant]
+
     def named(self, name: str) -> list[ArtifactId]:
         """The artifacts with this file name, newest first."""
         return [row.artifact for row in self._catalogue.index.named(name)[::-1]]

@@ -5,48 +5,25 @@ import random
 from pathlib import Path
 from unittest import mock
 
-import msgspec
 import pytest
 from structlog.testing import capture_logs
 
 from strew.agent.artifacts.running.runner import Artifacts
-from strew.agent.process import Process
 from strew.agent.requests import transfers
-from strew.client.push.local_input import ingested, source_store
-from strew.client.push.notice import UploadNotice
-from strew.client.push.upload import PublishingNode, Uploaded, upload
-from strew.content.reference import Name
+from strew.client.push.upload import Uploaded
 from tests.agent.artifacts.stores import Stalling
+from tests.agent.artifacts.uploading import only_copy, pushed
 from tests.agent.gossiping_fleet import (
     content,
     member,
     publish,
-    publisher_at,
     serving,
     until,
     write,
 )
-from tests.support.node_settings import KEY, settings_in
 from tests.support.rot import rot
 
 DATA = b"!" + random.Random(1).randbytes(300_000)
-
-
-async def pushed(origin: Process, path: Path, out: mock.Mock | None = None) -> Uploaded:
-    """Upload a file as `strew push` does."""
-    out, folder = out or mock.Mock(), path.with_name("publisher")
-    settings = msgspec.structs.replace(settings_in(folder), fleet_key=KEY.text)
-    client = publisher_at(origin)
-    async with source_store(folder) as store, ingested(path, store, out) as source:
-        notice = UploadNotice(client, Name("app", "2"), None)
-        return await upload(PublishingNode(settings, store), client, source, out, notice)
-
-
-def only_copy(origin: Process) -> Path:
-    (stored,) = origin.store.artifacts()
-    path = origin.store.path_of(stored.artifact)
-    assert path is not None
-    return path
 
 
 async def test_an_intact_copy_needs_no_upload(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from strew.client.push.upload import PublishingNode
 from strew.content.reference import Name
 from strew.errors import IntegrityError, NotFoundError
 from strew.store.disk import DiskStore
-from tests.agent.artifacts.test_verifying import only_copy, pushed
+from tests.agent.artifacts.uploading import only_copy, pushed
 from tests.agent.gossiping_fleet import content, publisher_at, serving, write
 
 DATA, NAME = random.Random(1).randbytes(900_000), Name("app", "1")

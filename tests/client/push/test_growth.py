@@ -12,7 +12,7 @@ from strew.errors import InputChangedError
 from strew.store.ingest.cutting import Cutting
 from tests.cli.followed import fleet_with_node
 from tests.client.copy.local_hosts import hosts as hosts
-from tests.store.makers import portrait
+from tests.store.makers import append, portrait
 from tests.support.processes import call, until
 
 MIB = 1 << 20
@@ -115,7 +115,7 @@ def test_a_file_that_changes_after_its_chunks_have_left_gets_no_name(fleet, read
     assert not list(fleet.folder.glob("*/into/changing"))
 
 
-def test_cp_sends_early_to_empty_hosts_and_each_byte_once(hosts, reading):
+def test_cp_sends_early_to_empty_hosts_beside_one_with_an_older_copy(hosts, reading):
     source = write_model(hosts.folder / "big", 7)
     shutil.copytree(source, hosts.folder / "hosts/c/big", symlinks=True)
     (hosts.folder / "hosts/c/big/one").write_text("older")
@@ -128,7 +128,21 @@ def test_cp_sends_early_to_empty_hosts_and_each_byte_once(hosts, reading):
     for host in "abc":
         assert portrait(hosts.folder / "hosts" / host / "big") == portrait(source)
         assert [path.name for path in (hosts.folder / "hosts" / host).glob("*part*")] == []
-    assert done.final["sent_bytes"] < 15 * MIB
+
+
+@pytest.mark.parametrize("grows", [False, True], ids=["at rest", "a log grows"])
+def test_cp_goes_on_where_the_early_chunks_have_ended(hosts, reading, monkeypatch, grows):
+    source = write_model(hosts.folder / "big", 9)
+    (source / "log").write_text("first line")
+    monkeypatch.setattr("strew.client.copy.login.choice.LOGIN_BYTES_MAX", MIB)
+    monkeypatch.setattr("strew.store.ingest.snapshots.FILE_BYTES_MAX", 0)
+    reading.awaited_bytes, logs = 2 * MIB, iter([source / "log"] * grows)
+    reading.then = lambda: list(map(append, logs))
+    words = ("cp", "big", "a:", "--json", "--rate", "16Mbit", *hosts.flags)
+    done = call(*words, env=hosts.env, cwd=hosts.folder)
+    assert done.code == 0, done.out
+    assert portrait(hosts.folder / "hosts/a/big") == portrait(source)
+    assert done.final["sent_bytes"] < 7.5 * MIB
 
 
 def test_cp_leaves_out_a_file_that_changes_after_hosts_have_begun(hosts, reading, monkeypatch):

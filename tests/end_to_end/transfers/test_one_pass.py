@@ -93,6 +93,17 @@ def test_a_push_that_was_killed_goes_on_with_what_has_arrived(fleet, pause_s):
     assert fleet.copies() == [1, 1, 1]
 
 
+def test_the_part_of_a_killed_push_goes_when_another_version_is_there(fleet):
+    pushing = fleet.laptop.spawn("push", "big", "app:1")
+    time.sleep(HASHING_S - 1)
+    pushing.kill()
+    time.sleep(60)
+    fleet.file.write_bytes(random.Random(2).randbytes(SIZE))
+    fleet.push()
+    fleet.file.write_bytes(random.Random(3).randbytes(SIZE))
+    assert fleet.push("app:2")["took_s"] < 1.2 * SIZE / RATE
+
+
 @pytest.mark.guard("false success")
 def test_a_file_that_is_cut_off_meanwhile_leaves_only_what_has_arrived(fleet):
     pushing = fleet.laptop.spawn("push", "big", "app:1")

@@ -366,10 +366,18 @@ class TestConversion:
     ) -> None:
         early = of_file(key := ReaderKey(), 3 * CHUNK)
         store.begin(early, into / "file")
-        fill(store, key, early, CONTENT[: 3 * CHUNK])
+        fill(store, key, early, noise(3 * CHUNK, seed=2))
         for _ in range(2):
             assert not store.begin(final, into / "file", provisional=early.id)
             assert (store.ids(), len(os.listdir(into))) == ({final.id}, 2)
+
+    def test_its_last_count_has_all_chunks_that_were_written(self, store: DiskStore) -> None:
+        early = of_file(key := ReaderKey())
+        store.begin(early, None)
+        fill(store, key, early, without=range(2))
+        assert store.freeze(early.id) == len(CONTENT) - early.offset(2)
+        with pytest.raises(NotFoundError):
+            store.put(early.id, 0, data_of(early, 0))
 
     def test_a_late_writer_cannot_reach_the_files(self, store: DiskStore, final: Manifest) -> None:
         early = of_file(key := ReaderKey())

@@ -18,7 +18,6 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from strew.api.formats.values import CHECKED_DIGESTS_MAX
 from strew.content.growing import Cut
 from strew.content.manifest import Manifest
 from strew.store.ingest.cutting import OnCuts
@@ -37,6 +36,10 @@ SLOW_BYTES, SLOW_S = 128 << 20, 1.0
 FILE_BYTES_MIN = 256 << 10
 """The smallest mean size of its files. Each machine creates all files of a provisional artifact,
 also those that it could link to an earlier version."""
+
+CHUNKS_MIN, NEW_RATIO_MIN = 3, 0.02
+"""The sending begins when so many chunks are new, and they are this share of what was read. Each
+machine reserves the space of the whole source for it, which a small update would not repay."""
 
 HOLD_S = 10.0
 """The longest time for which the reading waits until a chunk has left."""
@@ -130,12 +133,13 @@ class Growth:
 
     async def send(self, node: Process, receiver: Receiver) -> None:
         """Have a node offer the chunks until `end`, if that `pays`. Raises StrewError."""
+        from strew.api.formats.values import CHECKED_DIGESTS_MAX
         from strew.store.chunks.batches import Batching, ReaderKey
 
         assert self._source is not None
         key = ReaderKey()
         copy = await in_thread(node.store.add_growing, self._source, key)
-        manifest, needless = copy.manifest, set[bytes]()
+        manifest, needless, signed = copy.manifest, set[bytes](), 0
         batching = Batching(manifest, key)
         while not self._has_ended:
             cuts = [self._cuts.popleft() for _ in range(min(len(self._cuts), CHECKED_DIGESTS_MAX))]
@@ -143,6 +147,7 @@ class Growth:
                 has = await receiver.has([cut.digest for cut in cuts])
                 needless.update(cut.digest for cut, is_had in zip(cuts, has, strict=True) if is_had)
                 chunks = list(filter(None, map(batching.add, cuts)))
+                signed += len(chunks)
                 with copy.lock:  # a chunk with any needless cut waits for the whole manifest
                     copy.have.update(
                         index
@@ -152,11 +157,12 @@ class Growth:
             if self.manifest is not None:
                 node.swarms.offer(manifest.id, copy.have.copy())
                 await receiver.attend(manifest)
-            elif copy.have and not self._has_ended:
+            elif copy.have.count >= max(CHUNKS_MIN, NEW_RATIO_MIN * signed) and not self._has_ended:
                 self.manifest = manifest
                 node.artifacts.serve(manifest, origin=receiver.is_planned)
                 await receiver.begin(manifest)
             if not self._cuts:
-                if (cuts and not copy.have) or node.swarms.traffic(manifest.id).get("sent_bytes"):
+                has_left = node.swarms.traffic(manifest.id).get("sent_bytes")
+                if has_left or (cuts and self.manifest is None):
                     self.release()
                 await self._change(LOOK_S if self._may_go_on.is_set() else HOLDING_LOOK_S)

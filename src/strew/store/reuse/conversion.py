@@ -12,12 +12,12 @@ from typing import NamedTuple
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.errors import IntegrityError, NotFoundError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
-from strew.store.reuse.copying import LocalFilling
 from strew.store.target import parts
 from strew.store.target.hard_links import FileLinker
 from strew.store.values import Kind
@@ -91,10 +91,17 @@ class Conversion:
         self._provisional.placement.release_space()
 
     def copy_into(self, copy: LocalCopy) -> None:
-        """Copy chunks into a download that has other files. Raises DiskError if a chunk cannot be
-        written."""
-        filling = LocalFilling(copy, lambda index: None)
-        filling.from_listed(self._final, self._provisional.placement, self._verified)
+        """Copy chunks into a download that has other files, also those that have moved because a
+        file has grown meanwhile. Raises DiskError if a chunk cannot be written."""
+        provisional, table = self._provisional, self._provisional.manifest.growing
+        assert table is not None
+        missing: dict[bytes, int] = {self._final.digest(i): i for i in copy.have.missing()}
+        for chunk in provisional.have.copy():
+            for offset_bytes, cut in table.placed_cuts(chunk):
+                if (index := missing.pop(cut.digest, None)) is not None:
+                    with contextlib.suppress(NotFoundError, IntegrityError):  # it is downloaded
+                        files, manifest = provisional.placement, provisional.manifest
+                        copy.put(index, files.read_range(manifest, offset_bytes, cut.length_bytes))
 
     def result(self) -> Converted:
         """What readers of the provisional artifact need after the conversion."""

@@ -185,7 +185,7 @@ class Steps(StoreSteps):
             is_repeated = stored is not None and stored.size_bytes == manifest.size_bytes
             if is_repeated and earlier != manifest.id:  # else it may be of an unrelated push
                 self._artifacts.revoke(earlier, [HoldKind.NOTICE])
-            raise UsageError("most of it has come before: the rest is fetched when it is hashed")
+            raise UsageError("a part of it has come before: the rest is fetched when it is hashed")
 
     async def _end_provisional(self, owned: Owned, wish: Wish) -> ArtifactId | None:
         """End the download whose files a wish brings. Returns its artifact, if they are of use."""
@@ -202,6 +202,13 @@ class Steps(StoreSteps):
         self._artifacts.abandon(provisional.artifact)
         await self._artifacts.until_left(wish.hold.rank, provisional.artifact)
         is_of_use = provisional.begun_s is not None and not transfer.is_provisional
+        if is_of_use and "received_bytes" in owned.carried:
+            # its swarm has not counted the chunks that were being written when it was left
+            stored_bytes = await in_thread(self._store.freeze, provisional.artifact)
+            counted_bytes = owned.carried["received_bytes"]
+            owned.carried["received_bytes"] = max(
+                counted_bytes, stored_bytes - provisional.reused_bytes
+            )
         return provisional.artifact if is_of_use else None
 
     async def _reuse(self, transfer: Transfer) -> Bitfield:
@@ -239,6 +246,9 @@ class Steps(StoreSteps):
             await self._deleter.delete(replaced, seen_s, "")
         if settle.kinds & FILLING_KINDS:
             await self._retention.pushed(artifact)
+            assert transfer.manifest is not None
+            for part in await in_thread(self._store.superseded_by, transfer.manifest):
+                self._artifacts.abandon(part)
         elif HoldKind.REPAIR in settle.kinds:
             await in_thread(self._store.pin, artifact)
         await self._space.keep_limits()
