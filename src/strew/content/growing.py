@@ -8,7 +8,6 @@ whatever the content is, and only the size decides their number.
 The reader signs *batches* with the lengths and digests of the cuts. These are the digests of the
 final manifest, so no machine hashes a byte again when that comes."""
 
-import threading
 from array import array
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
@@ -74,13 +73,12 @@ def estimated_lengths(size_bytes: int, step_bytes: int) -> "array[int]":
 
 class GrowingTable:
     """Corrects the `lengths` and `offsets` of a manifest as batches come. They always ascend, and
-    are exact for each chunk that `has` a batch. It is thread-safe."""
+    are exact for each chunk that `has` a batch. Any thread may read it while one adds to it."""
 
     def __init__(self, lengths: "array[int]", offsets: "array[int]", step_bytes: int) -> None:
         self._lengths, self._offsets, self._step_bytes = lengths, offsets, step_bytes
         self._signed: dict[int, bytes] = {}
         """By chunk: the first batch that had it."""
-        self._lock = threading.Lock()
 
     def has(self, run: range) -> bool:
         """Whether the cuts of these chunks are known."""
@@ -118,18 +116,17 @@ class GrowingTable:
         """Add a batch whose offsets all pass `begins_chunk`. Returns False, and changes nothing, if
         it contradicts an earlier one: two readers have then got different content."""
         first, offsets, known = batch.first, batch.offsets(), self._signed
-        with self._lock:
-            for index, offset_bytes in enumerate(offsets, first):
-                is_fixed = index in known or index - 1 in known
-                if is_fixed and self._offsets[index] != offset_bytes:
-                    return False
-            for index, cuts in enumerate(batch.chunks, first):
-                if index in known and self.cuts(index) != cuts:
-                    return False
-            for index, offset_bytes in enumerate(offsets, first):
-                self._offsets[index] = offset_bytes
-            for index in range(max(0, first - 1), min(first + len(offsets), len(self._lengths))):
-                self._lengths[index] = self._offsets[index + 1] - self._offsets[index]
-            for index in batch.indexes:
-                known.setdefault(index, signed)
+        for index, offset_bytes in enumerate(offsets, first):
+            is_fixed = index in known or index - 1 in known
+            if is_fixed and self._offsets[index] != offset_bytes:
+                return False
+        for index, cuts in enumerate(batch.chunks, first):
+            if index in known and self.cuts(index) != cuts:
+                return False
+        for index, offset_bytes in enumerate(offsets, first):
+            self._offsets[index] = offset_bytes
+        for index in range(max(0, first - 1), min(first + len(offsets), len(self._lengths))):
+            self._lengths[index] = self._offsets[index + 1] - self._offsets[index]
+        for index in batch.indexes:
+            known.setdefault(index, signed)
         return True

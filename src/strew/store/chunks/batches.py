@@ -4,6 +4,7 @@ The signature is Ed25519 (RFC 8032), of the artifact's id and the batch. `crypto
 when it is needed: most commands that open a store never see a batch."""
 
 import secrets
+import threading
 from collections.abc import Container, Iterable
 
 import msgspec
@@ -14,12 +15,16 @@ from strew.content.growing import (
     SIGNATURE_BYTES,
     Batch,
     Cut,
+    GrowingTable,
     batch_in,
 )
 from strew.content.manifest import Manifest
 from strew.errors import InputChangedError, ProtocolError
 
 _PURPOSE = b"strew batch of digests 1\x00"
+
+_ADDING = threading.Lock()
+"""Batches arrive on the threads of several lanes."""
 
 
 class ReaderKey:
@@ -63,7 +68,7 @@ class Batching:
         for start in range(0, len(chunks), BATCH_CHUNKS_MAX):
             first, some = indexes[start], tuple(chunks[start : start + BATCH_CHUNKS_MAX])
             batch = Batch(first, manifest.offset(first), some)
-            if not self._table.add(self._key.sign(manifest, batch), batch):
+            if not _add(self._table, self._key.sign(manifest, batch), batch):
                 raise changed_while_read(manifest, "it is not what another reader got")
         self._signed = indexes.stop
         return indexes
@@ -87,7 +92,7 @@ def accept_batches(manifest: Manifest, batches: Iterable[bytes], others: Contain
         key = _signer_of(manifest, signed)
         if not all(table.begins_chunk(*at) for at in enumerate(batch.offsets(), batch.first)):
             raise ProtocolError("a batch of digests has a chunk at an impossible offset")
-        if not ((key == manifest.reader_key or key in others) and table.add(signed, batch)):
+        if not ((key == manifest.reader_key or key in others) and _add(table, signed, batch)):
             return False
     return True
 
@@ -97,6 +102,11 @@ def changed_while_read(manifest: Manifest, how: str) -> InputChangedError:
     return InputChangedError(
         f"{manifest.name!r} changed while it was read: {how}", hint="try again"
     )
+
+
+def _add(table: GrowingTable, signed: bytes, batch: Batch) -> bool:
+    with _ADDING:
+        return table.add(signed, batch)
 
 
 def _signer_of(manifest: Manifest, signed: bytes) -> bytes:
