@@ -77,8 +77,8 @@ def test_no_token_gets_the_key(issuer: Host) -> None:
     node, anonymous = member(issuer, "node"), Keyring()
     anonymous.trust((issuer.data / "tls/ca.pem").read_text())
     tokens = [issuer.token(role) for role in ("read", "publish", "admin")]
-    ci = Host(issuer.world, "ci", STREW_TOKEN=tokens[1], STREW_DATA="kept")
-    assert ci.push(1).code == 0
+    ci = Host(issuer.world, "ci", STREW_TOKEN=tokens[1], STREW_DATA="kept", STREW_PACK="always")
+    assert ci.push(1).code == 0  # it packs, so it needs a node and a certificate
     (path,) = ci.home.rglob("certificates/*.pem")
     for host in (issuer, node):
         assert ask_for_key(host, certificate_of(node))[0] == 200
