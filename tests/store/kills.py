@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from strew.store.disk import DiskStore
-from strew.store.target import shape, swap
+from strew.store.target import mark, shape, swap
 from tests.store.makers import copy_chunks, fetch, portrait
 from tests.support.memory_store import MemoryStore
 
@@ -58,6 +58,8 @@ def download(folder: Path, source: Path, target: Path, fatal_call: int, output: 
 
         return call
 
+    # A mark whose writing was slow is written again, which would change the number of calls.
+    mark._AHEAD_NS = mark._AHEAD_NS[-1:]
     origin, store = MemoryStore(), DiskStore(folder)
     manifest = origin.ingest(source, name="app")
     for module, name in [(swap, "exchange_at_once"), (shape, "sync_file_system")]:
