@@ -518,6 +518,8 @@ class Life:
             wish.kind is HoldKind.READING and (wish.place is Inside.STORE or not demand.listed)
             for wish in self.wishes
         )
+        if HoldKind.UPLOAD in demand.kinds and self.swarm is not None:
+            origin |= self.swarm.origin  # the name may come before the end of the upload
         if serving is not None and serving.listed == demand.listed:
             origin |= serving.origin
         else:

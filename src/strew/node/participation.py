@@ -8,7 +8,7 @@ from strew.limits.bounded import BoundedMap
 from strew.node.peers import Address
 from strew.protocol.messages import Have, Join, NoticeChanged, Opened, PeerId, StateChanged
 from strew.protocol.publication import HoldingState, reason_text
-from strew.protocol.releases import HOOK_RUNS
+from strew.protocol.releases import ON_DISK
 from strew.swarm.haves import INDEXES_MAX
 from strew.swarm.swarm import Swarm
 
@@ -140,7 +140,7 @@ class Participation:
         count = self.swarm.have.count
         if count != self._had:
             self._had, self._had_s = count, now
-        if self.reason == HOOK_RUNS and self.swarm.have.complete:
+        if self.reason in ON_DISK and self.swarm.have.complete:
             return
         self.reason = ""
         unavailable = self.swarm.unavailable if self.is_starved(now) else 0

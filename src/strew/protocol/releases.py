@@ -65,7 +65,10 @@ ITS_HOOK = "its hook "
 """How a node's reason begins if it has the files, and its hook runs or has failed."""
 
 HOOK_RUNS = f"{ITS_HOOK}runs"
-"""The reason why a machine with all chunks still reports `fetching`."""
+AWAITS_NAME = "it has the files, and waits for their name"
+
+ON_DISK = (HOOK_RUNS, AWAITS_NAME)
+"""The reasons why a machine that has all chunks on its disk still reports `fetching`."""
 
 
 class Position(NamedTuple):

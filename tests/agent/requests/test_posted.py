@@ -2,13 +2,15 @@
 
 import random
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from strew.api.client.client import NodeClient
 from strew.client.push import posting
-from strew.client.push.upload import PublishingNode
+from strew.client.push.upload import PublishingNode, Uploaded
 from strew.content.reference import Name
-from strew.errors import IntegrityError, NotFoundError
+from strew.errors import IntegrityError, NotFoundError, UsageError
 from strew.store.disk import DiskStore
 from tests.agent.artifacts.uploading import only_copy, pushed
 from tests.agent.gossiping_fleet import content, publisher_at, serving, write
@@ -30,7 +32,7 @@ async def test_a_node_starts_only_if_it_is_needed(tmp_path: Path, starts, monkey
         monkeypatch.setattr(posting, "NODE_START_S", 0.0)
     limits = {"rate_down_bytes_per_s": 1 << 30} if why == "limit" else {}
     async with serving(tmp_path / "origin", **limits) as origin:
-        assert await pushed(origin, write(tmp_path / "file", DATA)) == (len(DATA), 0)
+        assert await pushed(origin, write(tmp_path / "file", DATA)) == Uploaded(len(DATA))
         assert content(only_copy(origin)) == DATA and len(starts) == bool(why)
 
 
@@ -62,3 +64,12 @@ async def test_only_the_missing_chunks_of_a_running_upload_are_taken(tmp_path: P
             with pytest.raises(NotFoundError):
                 await client.post_chunks(manifest.id, NAME, index, first)
         assert list(origin.store.bitfield(manifest.id)) == [0]
+
+
+async def test_a_refused_request_is_told_of_and_a_node_takes_over(tmp_path: Path, starts):
+    out, refusal = mock.Mock(), UsageError("a proxy limits the size of requests")
+    async with serving(tmp_path / "origin") as origin:
+        with mock.patch.object(NodeClient, "post_chunks", side_effect=refusal):
+            await pushed(origin, write(tmp_path / "file", DATA), out)
+        assert content(only_copy(origin)) == DATA and starts
+        assert refusal.message in out.warn.call_args.args[0]

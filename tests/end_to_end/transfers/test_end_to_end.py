@@ -31,7 +31,9 @@ RATE = "30M"
 WITHIN_S = 300.0
 """For one distribution to all, on a slow machine that does other things too."""
 
-KILLS = 3
+KILLS, KILLED_RATIO_MAX = 3, 0.7
+"""The rest must take so long that a busy machine kills the node before its download ends."""
+
 REFETCHED_CHUNKS_MAX = 8
 """The promise for one kill; kept here for all of them together."""
 
@@ -123,7 +125,7 @@ def killed_and_late(fleet: Fleet, manifest: Manifest, rng: random.Random) -> flo
     victim = fleet.machines["two"]
     kills = []
     for number in range(KILLS):
-        moment = 0.95 * rng.uniform(number, number + 1) / KILLS
+        moment = KILLED_RATIO_MAX * rng.uniform(number, number + 1) / KILLS
         swarm = victim.reaches(manifest.id, moment, within_s=WITHIN_S)
         victim.kill()
         print(f"killed with {swarm['have_chunks']} of {manifest.chunk_count} chunks")

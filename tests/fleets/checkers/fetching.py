@@ -61,7 +61,8 @@ class Fetching:
             is_hashing = any(
                 p.ended_s == math.inf and p.arguments["source"] == "path" for p in pushes
             )
-            fleet.judged("a chunk arrives during the reading", len(indexes) * is_hashing)
+            final_chunks = sum(len(manifest.cuts(index)) for index in indexes)
+            fleet.judged("a chunk arrives during the reading", final_chunks * is_hashing)
             return
         if artifact not in self._digests:
             self._digests[artifact] = {*map(manifest.digest, range(manifest.chunk_count))}

@@ -33,7 +33,7 @@ from strew.discovery.announce.patterns import name_of
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.publication import Publication
-from strew.protocol.releases import HOOK_RUNS, is_about_hook
+from strew.protocol.releases import HOOK_RUNS, ON_DISK, is_about_hook
 from strew.telemetry.stragglers import DOCTOR, FAILED, INSTALLING, PORT_CLOSED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
@@ -390,7 +390,7 @@ def _may_be_cut_off(expected: ExpectedNode, now: float) -> bool:
     """Whether a link that is away would explain all that is known of a node."""
     node = expected.node
     # a tracker also lists a node as failed whose lease has ended
-    has_reason = node.cause == "failed" or node.reason not in ("", HOOK_RUNS)
+    has_reason = node.cause == "failed" or node.reason not in ("", *ON_DISK)
     has_reported = node.state == "failed" and has_reason
     if has_reported or node.state == "paused" or node.why.endswith(PORT_CLOSED):
         return False

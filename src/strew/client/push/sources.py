@@ -168,4 +168,4 @@ async def _deliver_local(
     read, by the event loop's clock."""
     uploaded = await upload(node, tracker, source, out, notice, last)
     notice.given_s = begun_s or notice.given_s
-    return Delivered(source.manifest.id, source.manifest.raw, *uploaded)
+    return Delivered(source.manifest.id, source.manifest.raw, **uploaded._asdict())

@@ -11,6 +11,7 @@ from strew.api.formats.values import CheckReport, PriorityRequest
 from strew.client.fleet import waiting
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.push.destination import PushDestination, check_name
+from strew.client.push.flushing import is_flushed
 from strew.client.push.notice import UploadNotice
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -34,6 +35,8 @@ class Delivered(NamedTuple):
     saved_bytes: int = 0
     is_by_id: bool = False
     """Whether no files were offered, so that none of their bytes count as reused."""
+    is_flushing: bool = False
+    """Whether the tracker's copy is not on its disk yet (strew.client.push.flushing)."""
 
 
 Deliver = Callable[[NodeClient, UploadNotice], Awaitable[Delivered]]
@@ -132,10 +135,26 @@ class Pushing:
             name = await publish(tracker, to.name, artifact, raw, to.signatory, to.out, begun_s)
             self._pushed = Pushed(name, delivered)
         # machines have heard of the version, so the push must not end unfinished
-        await waiting.retrying(
-            partial(self._conclude, tracker, notice, artifact), waiting.Retry((NoAnswerError,))
-        )
+        patiently = waiting.Retry((NoAnswerError,))
+        await waiting.retrying(partial(self._conclude, tracker, notice, artifact), patiently)
+        while delivered.is_flushing:
+            delivered = await waiting.retrying(
+                partial(self._complete_copy, tracker, notice, self._pushed), patiently
+            )
         return self._pushed
+
+    async def _complete_copy(
+        self, tracker: NodeClient, notice: UploadNotice, pushed: Pushed
+    ) -> Delivered:
+        """Wait until the tracker has flushed its copy, or else deliver the artifact again."""
+        to, record = self.destination, pushed.name.publication
+        if await is_flushed(tracker, record.artifact, record.size_bytes, to.name, to.out):
+            return pushed.delivered._replace(is_flushing=False)
+        to.out.warn(
+            f"{to.name} is published, but origin {tracker.address} has not stored its copy: "
+            "uploading what it lacks"
+        )
+        return await self._deliver(tracker, notice)
 
     async def _conclude(
         self, tracker: NodeClient, notice: UploadNotice, artifact: ArtifactId

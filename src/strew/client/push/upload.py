@@ -3,7 +3,7 @@
 A small upload travels in requests (`posting`). Any other one is a download by the origin from a
 node, which is imported only then. Either way it is verified and resumable like any other.
 The publisher needs no open port, and can leave afterwards. The price is that the file passes one
-more disk, and that its name waits until all of it is there.
+more disk, and that its name waits until all of it has arrived there (but see `flushing`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from strew.api.client.client import NodeClient
-from strew.api.client.connection import StoppingError
+from strew.api.client.connection import NoAnswerError, StoppingError
+from strew.api.client.failover import MovedError
 from strew.api.formats.values import POSTED_BYTES_MAX, ProbeRequest, TransferReport
 from strew.client.access import needs_publish_token
 from strew.client.connection import listen_towards, warn_of_node_certificate
@@ -24,6 +25,7 @@ from strew.client.fleet import waiting
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferListener, TransferState
 from strew.client.output.text import one_line
+from strew.client.push.flushing import FlushWatch
 from strew.client.push.last_push import LastPush
 from strew.client.push.local_input import LocalInput, require_unchanged
 from strew.client.push.notice import UploadNotice
@@ -82,6 +84,8 @@ class Uploaded(NamedTuple):
 
     new_bytes: int = 0
     saved_bytes: int = 0
+    is_flushing: bool = False
+    """Whether the origin still writes its copy, while another machine has one on its disk."""
 
 
 class PublishingNode:
@@ -162,6 +166,7 @@ async def upload(
             return Uploaded(
                 min(manifest.size_bytes, max(0, last.fetched_bytes - first.fetched_bytes)),
                 max(0, last.saved_bytes - first.saved_bytes),
+                is_flushing=last.stage != "done",
             )
     finally:
         progress.close()
@@ -183,6 +188,8 @@ class _Sending:
         self._last_push, self._out = last_push, out
         self.agent: Process | None = None
         """The node, once the origin has been told of it."""
+        self._refusal = ""
+        """Why a request with chunks has failed."""
 
     async def begin(self) -> tuple[TransferReport, TransferReport]:
         """Begin the upload, and send requests for as long as that pays. Returns the first report of
@@ -195,7 +202,13 @@ class _Sending:
             first = await self.connect()
             return first, first
         first = await self._client.upload(manifest, 0, self._notice.name)
-        return first, await post(self._client, self._source, self._notice.name, first)
+        try:
+            return first, await post(self._client, self._source, self._notice.name, first)
+        except (NoAnswerError, MovedError):
+            raise
+        except StrewError as error:  # if the node meets the cause too, it can tell more of it
+            self._refusal = error.message
+            return first, first
 
     async def connect(self) -> TransferReport:
         """Have the origin download from the node. Returns its report."""
@@ -213,6 +226,8 @@ class _Sending:
         """Say what has made the upload slower or costlier."""
         if (agent := self.agent) is None:
             return
+        if self._refusal:
+            self._out.warn(f"{self._refusal}: the upload took longer, because it needed a node")
         given = self._last_push.given if self._last_push is not None else None
         if given and agent.packs.lacks_base(self._source.manifest.id):
             self._out.warn(f"--base {given!r} is not the origin's last version: no patch")
@@ -250,7 +265,7 @@ async def _wait_for_origin(
     notice: UploadNotice,
     out: Listener,
 ) -> TransferReport:
-    """Poll until the transfer is done. Returns its last report.
+    """Poll until the name can be published. Returns the last report of the transfer.
 
     Raises InputChangedError if the file was modified, as the origin can never complete it then.
     """
@@ -258,7 +273,8 @@ async def _wait_for_origin(
     now = asyncio.get_running_loop().time
     timer, linked_s, has_warned = waiting.StallTimer(now()), now(), False
     reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, waiting.ONCE)
-    while report.stage != "done":
+    flush = FlushWatch(client, manifest, notice)
+    while report.stage != "done" and not await flush.is_overtaken(report):
         if report.stage == "failed":
             raise _refusal(client, report)
         await require_unchanged(source.store, manifest.id)

@@ -22,7 +22,7 @@ from strew.protocol.addresses import is_routable
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication, ReferenceText
-from strew.protocol.releases import Deployment
+from strew.protocol.releases import ON_DISK, Deployment
 from strew.telemetry.site_map import SiteLinks
 
 
@@ -87,6 +87,13 @@ class NodeRecord:
         """Whether the node reported all chunks of the artifact."""
         tracked = self.holdings.get(artifact)
         return tracked is not None and tracked.holding.complete
+
+    def has_flushed(self, artifact: ArtifactId) -> bool:
+        """Whether all of the artifact is on the node's disk. It need not be installed yet."""
+        tracked = self.holdings.get(artifact)
+        return tracked is not None and (
+            tracked.holding.complete or tracked.holding.reason in ON_DISK
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +213,7 @@ class RegistryView(Protocol):
         """The nodes to which this one should keep links (strew.discovery.announce.nearby)."""
 
     def has_complete(self, artifact: ArtifactId) -> bool:
-        """Whether any node has the whole artifact."""
+        """Whether any node has the whole artifact on its disk."""
 
     def facts(self, artifact: ArtifactId) -> ArtifactFacts | None:
         """Properties of an artifact; None if its manifest is unknown."""

@@ -135,7 +135,7 @@ class NodeLeases:
             }
         for artifact in changed:
             self._roster(artifact).put(
-                peer, record.peer.zone, complete=record.holds_all_of(artifact)
+                peer, record.peer.zone, complete=record.has_flushed(artifact)
             )
 
     def _drop(self, peer: PeerId) -> None:

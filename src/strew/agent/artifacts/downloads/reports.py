@@ -21,6 +21,7 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import FILLING_KINDS
 from strew.logs import Logger
 from strew.protocol.messages import Declined, StateChanged
+from strew.protocol.releases import AWAITS_NAME
 from strew.security.members.manifest_signatures import fetch_signatures
 from strew.security.members.trusting import Trusting
 from strew.store.disk import DiskStore
@@ -108,6 +109,11 @@ class Reports:
         which is true only when the files are in place."""
         if transfer.demand.listed or transfer.artifact in self._swarms.unlisted:
             self._driver.tell(StateChanged(transfer.artifact, "fetching"))
+
+    def flushed(self, transfer: Transfer) -> None:
+        """Report that an early download is on the disk. Its name may then be published."""
+        if transfer.demand.is_early and transfer.artifact in self._swarms:
+            self._driver.tell(StateChanged(transfer.artifact, "fetching", AWAITS_NAME))
 
     def cached(self, transfer: Transfer) -> None:
         """Report that an artifact is complete in the cache."""

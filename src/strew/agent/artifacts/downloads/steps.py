@@ -233,6 +233,10 @@ class Steps(StoreSteps):
             if artifact in self._swarms:
                 self._swarms.offer(artifact, self._store.bitfield(artifact))
 
+    async def _flush(self, transfer: Transfer) -> None:
+        await super()._flush(transfer)
+        self._reports.flushed(transfer)
+
     async def _settle(self, transfer: Transfer, settle: Settle) -> None:
         """Keep the limits of the store and tell the fleet, once the files of a transfer are in
         place."""

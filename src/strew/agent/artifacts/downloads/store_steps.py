@@ -69,7 +69,7 @@ class StoreSteps:
                 case Reuse():
                     return Prepared((await self._reuse(transfer)).complete)
                 case Flush():
-                    await in_thread(self._store.flush, owned.artifact)
+                    await self._flush(transfer)
                 case Finish():
                     return await self._finish(transfer)
                 case Settle():
@@ -132,6 +132,9 @@ class StoreSteps:
             )
 
         transfer.reused_bytes += await stoppable(reuse)
+
+    async def _flush(self, transfer: Transfer) -> None:
+        await in_thread(self._store.flush, transfer.artifact)
 
     async def _finish(self, transfer: Transfer) -> WorkResult:
         def finish() -> None:

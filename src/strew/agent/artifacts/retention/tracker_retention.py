@@ -12,6 +12,7 @@ from strew.agent.artifacts.retention.retention import Retention
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError
+from strew.lifecycle.holds import HoldKind
 from strew.node.participation import Participation
 from strew.protocol.name_index import NameIndex
 from strew.protocol.successors import successors_of
@@ -29,8 +30,12 @@ class TrackerRetention(Retention):
         self._tracker = tracker
 
     async def _keep_named(self, stored: StoredArtifact) -> None:
-        """Pin an artifact that has a name, because all of them were pushed here."""
-        if stored.state == "complete" and not stored.pinned:
+        """Pin an artifact that has a name, because all of them were pushed here. If the tracker
+        was stopped between the name and the end of its flush, it completes its copy."""
+        if stored.state == "partial" and stored.kind == "held":
+            if stored.artifact not in self._artifacts.running:
+                self._artifacts.want(stored.artifact, HoldKind.SPARE)
+        elif stored.state == "complete" and not stored.pinned:
             with contextlib.suppress(NotFoundError):  # it was deleted for its space just now
                 await in_thread(self._store.pin, stored.artifact)
 
