@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Container
 
@@ -19,6 +20,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.lifecycle.holds import FILLING_KINDS
+from strew.lifecycle.states import LifeState
 from strew.logs import Logger
 from strew.protocol.messages import Declined, StateChanged
 from strew.protocol.releases import AWAITS_NAME
@@ -26,6 +28,10 @@ from strew.security.members.manifest_signatures import fetch_signatures
 from strew.security.members.trusting import Trusting
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
+
+NAME_WITHIN_S = 0.5
+"""A name usually comes this soon after the last chunk. Lower: each machine announces itself once
+more in most pushes; higher: a slow disk at the tracker delays the fleet for longer."""
 
 _log = Logger(__name__)
 
@@ -111,9 +117,16 @@ class Reports:
             self._driver.tell(StateChanged(transfer.artifact, "fetching"))
 
     def flushed(self, transfer: Transfer) -> None:
-        """Report that an early download is on the disk. Its name may then be published."""
-        if transfer.demand.is_early and transfer.artifact in self._swarms:
-            self._driver.tell(StateChanged(transfer.artifact, "fetching", AWAITS_NAME))
+        """Report that an early download is on the disk, unless its name comes soon. The name may
+        then be published although the origin has not flushed its own copy."""
+
+        async def report_later() -> None:
+            await asyncio.sleep(NAME_WITHIN_S)
+            is_waiting = transfer.is_running and transfer.state is LifeState.WAITING
+            if is_waiting and transfer.demand.is_early:
+                self._driver.tell(StateChanged(transfer.artifact, "fetching", AWAITS_NAME))
+
+        self._driver.spawn(report_later())
 
     def cached(self, transfer: Transfer) -> None:
         """Report that an artifact is complete in the cache."""
