@@ -16,7 +16,7 @@ DATA = random.Random(1).randbytes(300_000)
 FLUSH_S, SOON_S = 10.0, 5.0
 
 
-class Fleet:
+class SlowFlush:
     """A laptop, a node, and a tracker whose first flush is slow."""
 
     def __init__(self, world, monkeypatch):
@@ -53,7 +53,7 @@ class Fleet:
 
 @pytest.fixture
 def fleet(virtual, monkeypatch):
-    fleet = Fleet(virtual, monkeypatch)
+    fleet = SlowFlush(virtual, monkeypatch)
     yield fleet
     assert not any(it.said("Traceback") for it in (fleet.tracker, fleet.laptop, fleet.node))
 
