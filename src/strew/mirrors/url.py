@@ -74,6 +74,10 @@ _URL = regex(r"(https?)(?::|%3A)/+([^/?]*)(.*)", re.IGNORECASE | re.DOTALL)
 _ALL_QUOTED = regex(r"https?(?::|%3A)%2F", re.IGNORECASE)
 _QUOTED_IN_HOST = regex(r"%(?:3A|40|5B|5D)", re.IGNORECASE)
 
+STORED_WITHIN_S = 2.0
+"""How long a request that needs a check waits for a content that is only being stored. The fleet
+can then check it, and shares a new version. Higher: clients give up."""
+
 _log = Logger(__name__)
 
 
@@ -292,7 +296,10 @@ class _Exchange:
                     return await self._from_source(original.unshared)
                 if announced and description_of(announced).contradicts(description_of(record)):
                     return await self._from_fleet(0.0)
-                is_due = self._needs_check(record) or (is_late and self._has_expired(record))
+                is_expired = is_late and self._has_expired(record)
+                if is_expired and not content.is_stored and await _is_stored_soon(content):
+                    return await self._from_fleet(fresh_s, announced)
+                is_due = is_expired or self._needs_check(record)
                 if is_due and not await self._may_be_used(record):
                     return await self._from_source()
                 if is_index(self._request.headers, record.headers):
@@ -350,6 +357,13 @@ class _Exchange:
         return await self._sender.relay(
             self._request, self._location, record, lambda part: _piece(page[part.first : part.end])
         )
+
+
+async def _is_stored_soon(content: Content) -> bool:
+    with contextlib.suppress(TimeoutError, StrewError):
+        async with asyncio.timeout(STORED_WITHIN_S):
+            await content.stored()
+    return content.is_stored
 
 
 def _selecting(request: web.Request, varying: frozenset[str]) -> dict[str, str]:

@@ -25,6 +25,7 @@ from strew.api.formats.mirror_values import (
     SourceReply,
 )
 from strew.errors import ProtocolError
+from strew.mirrors.engine.intake import Intake
 from strew.mirrors.serving.indexes import rewritten
 from strew.mirrors.sources.http import passing
 from strew.mirrors.sources.http.caching import fresh_for_s, with_max_age
@@ -490,3 +491,21 @@ def test_uv_resolves_without_a_download(
     words = ("pip", "compile", "--python", sys.executable, "--no-index", "-f", links, "wanted.in")
     assert "rootedhtml==1+cpu" in run_client("uv", tmp_path, *words)
     assert source.sent_bytes < len(FILE) / 10
+
+
+@pytest.mark.virtual
+def test_a_change_while_a_node_stores_the_old_version_is_read_once(
+    own_nodes: list[Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slowly(*arguments):
+        await asyncio.sleep(1.0)
+        await remember(*arguments)
+
+    remember, new = Intake._remember, b"!" + FILE[1:]
+    monkeypatch.setattr(Intake, "_remember", slowly)
+    with Source({"/file": FILE}) as source:
+        assert ask(own_nodes[0], source, Cache_Control="max-age=0").body == FILE
+        source.files["/file"] = new
+        for node in own_nodes:
+            assert ask(node, source, Cache_Control="max-age=0").body == new
+        assert source.sent_bytes < 2.5 * len(FILE)
