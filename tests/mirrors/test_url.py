@@ -92,10 +92,11 @@ def test_with_a_tracker_too_and_for_who_comes_later(tmp_path: Path) -> None:
         tracker = fleet.tracker("tracker")
         nodes = [fleet.member(name, *MIRROR, by=[tracker.at]) for name in NAMES]
         assert read_by_all(nodes[:2], source.url("/file")) == [content(2)] * 2
-        source.stop()
+        source.limited, source.limiting = 1000, (503, {})
         assert read(nodes[2], source.url("/file")) == content(2)
         tracker.running.stop()
-        tracker.start()  # and knows nothing; who asks again tells it
+        tracker.start()  # it knows nothing, and believes only a node that the source has answered
+        source.limited = 0
         assert read(nodes[0], source.url("/file")) == content(2)
         late = fleet.member("late", *MIRROR, by=[tracker.at])
         assert read(late, source.url("/file")) == content(2)
